@@ -1,8 +1,13 @@
-//! The messages that nodes send each other about the cluster. These types are the wire format: postcard behind a
-//! version byte. Every message is a request or the reply to one.
+//! The messages that nodes send each other about the cluster: for bootstraps, gossip, decisions and upgrades. Every
+//! [`Message`] is either a request or the response to one.
 //!
-//! The cluster versions in a message follow it, one byte each, where release 0.1.0 ignores them. The former members of its
-//! topology, and the places of its regions, come last.
+//! These types are the wire format, so the order of their fields and variants must not change. An encoded message has
+//! three parts:
+//!
+//! 1. A format byte, which makes older releases refuse a message that they would misread.
+//! 2. The message, encoded with postcard.
+//! 3. A *trailer*, which release 0.1.0 ignores. It has the message's cluster versions, one byte each, and then the
+//!    parts of its topology that later releases added, such as the former members and the replica slots (`versions`).
 
 pub(crate) mod bootstrap;
 pub(crate) mod upgrade;
@@ -18,29 +23,29 @@ use crate::records::node_info::{NodeInfo, Stamp};
 use crate::records::registry::{Entry, EntryDigest};
 use crate::records::update::{Digest, Update};
 use bootstrap::{Admission, BootstrapRecord, Candidates, ProposalOutcome};
-use upgrade::{Question, Standing};
+use upgrade::{Question, UpgradeReadiness};
 
-/// First byte of an encoded message: the version of the format.
+/// First byte of a message that every release may read.
 const FORMAT: u8 = 8;
 /// First byte of a message that release 0.1.0 must refuse, because it would store the content without its cluster version.
 const FORMAT_VERSIONED: u8 = 9;
 /// First byte of a request that release 0.2.0 must refuse too, because it would take the region for a part of the zone.
 const FORMAT_REGION: u8 = 10;
 
-/// A heartbeat with updates. The request and the reply each carry one.
+/// One side of a gossip exchange: a heartbeat with recent updates. The request and the response each carry one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exchange {
-    /// The stamp of the sender's record.
+    /// The version of the sender's record ([`NodeInfo`]), including its heartbeat.
     pub stamp: Stamp,
     /// Bytes that the sender's data uses.
     pub disk_used_bytes: u64,
     /// Bytes that are available for the sender's data.
     pub disk_available_bytes: u64,
-    /// The sender's wall clock, in µs since 1970. 0: it does not tell it.
+    /// The sender's wall clock, in µs since 1970. 0 if the sender does not report it.
     pub wall_us: u64,
-    /// Hash of the sender's table of members.
+    /// Hash of the sender's member table.
     pub members: u64,
-    /// The epoch of the sender's catalogue. While it has none, the hash of its registry.
+    /// The epoch of the sender's catalogue. While the sender has no catalogue, the hash of its registry.
     pub registry: u64,
     /// The position of the topology that the sender uses.
     pub topology: Position,
@@ -53,106 +58,108 @@ pub struct Exchange {
     pub wants: Vec<NodeId>,
 }
 
-/// The result of a probe that a helper made for another node.
+/// The result of an indirect probe: one node, the helper, has tried to reach a node on behalf of another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbeReport {
     /// The node that was probed.
     #[serde(with = "compact")]
     pub node: NodeId,
-    /// Whether the node answered.
+    /// Whether the node responded.
     pub reached: bool,
-    /// Whether the helper's local health is good. Only then does it count that the helper did not reach the node.
+    /// Whether the helper's own health is good. A failed probe counts against the node only if it is.
     pub is_healthy: bool,
 }
 
-/// A request or a reply.
+/// A request or a response.
 #[allow(clippy::large_enum_variant, reason = "there are only a few messages a second")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
-    /// Introduces the sender and the candidates that it knows. The reply is `Introduce` or `Formed`.
+    /// Introduces a node without a cluster, and the other such nodes that it knows. The response is `Introduce` or
+    /// `Formed`.
     Introduce(Candidates),
-    /// The sender is a member of this formed cluster.
+    /// The sender is a member of this existing cluster.
     Formed(Box<BootstrapRecord>),
-    /// Asks the receiver to take part in this founding. The reply is `Accepted` or `Declined`.
+    /// Asks the receiver to take part in bootstrapping this cluster. The response is `Accepted` or `Declined`.
     Propose(Box<BootstrapRecord>),
-    /// The sender has accepted durably. It takes part in no other founding until this one is decided.
+    /// The sender has durably accepted the bootstrap proposal, and accepts no other until it knows the outcome.
     Accepted,
     /// The sender declines the request, for this reason.
     Declined(String),
-    /// Reports that every member has accepted the founding. The reply is `Ok`.
+    /// Reports that every member has accepted the bootstrap proposal. The response is `Ok`.
     Commit(Box<BootstrapRecord>),
-    /// Asks for the outcome of the proposal with this cluster id. The reply is `ProposalOutcome`.
+    /// Asks for the outcome of the bootstrap proposal with this cluster id. The response is `Outcome`.
     AskOutcome(u128),
-    /// The outcome of the proposal, as far as the sender knows it.
+    /// The outcome of the bootstrap proposal, as far as the sender knows it.
     Outcome(ProposalOutcome),
-    /// A heartbeat with updates. The reply is an `Exchange` too.
+    /// A heartbeat with updates. The response is an `Exchange` too.
     Exchange(Box<Exchange>),
-    /// Asks the receiver to probe a node that does not answer the sender. The reply is `Ok`; `ProbeReport` follows
-    /// later.
+    /// Asks the receiver to probe a node that does not respond to the sender. The response is `Ok`, and a `ProbeReport`
+    /// follows later.
     AskProbe(#[serde(with = "compact")] NodeId),
-    /// The result of a probe that the receiver asked for. The reply is `Ok`.
+    /// The result of a probe that the receiver asked for. The response is `Ok`.
     ProbeReport(ProbeReport),
-    /// Hashes of the sender's table of members. The reply is `Digests`.
+    /// One hash for each part of the sender's member table, to find where two tables differ. The response is `Digests`.
     Summary(Vec<u64>),
-    /// The rows of the parts that differ. Exchanges then carry the records that one side lacks.
+    /// The parts of the member table whose hashes differ. Later exchanges carry the records that either side lacks.
     Digests {
-        /// The parts that differ.
+        /// The numbers of the parts that differ. These are hash buckets, not buckets of keys.
         buckets: Vec<u8>,
-        /// All rows of these parts.
+        /// A digest of each member in these parts.
         digests: Vec<Digest>,
     },
-    /// Hashes of the sender's registry. The reply is `RegistryDigests`.
+    /// One hash for each part of the sender's registry. The response is `RegistryDigests`.
     RegistrySummary(Vec<u64>),
-    /// The rows of parts that differ, as many parts as fit.
+    /// The parts of the registry whose hashes differ, as many as fit into one message.
     RegistryDigests {
-        /// The parts that differ.
+        /// The numbers of the parts that differ.
         buckets: Vec<u8>,
-        /// All rows of these parts.
+        /// A digest of each entry in these parts.
         digests: Vec<EntryDigest>,
     },
-    /// Sends entries that the receiver may lack, and asks for others. The reply is `Registry`.
+    /// Sends registry entries that the receiver may lack, and asks for others. The response is `Registry` too.
     Registry {
         /// Entries that are newer than the receiver's.
         entries: Vec<Entry>,
         /// Names of the entries that the sender lacks.
         wants: Vec<String>,
     },
-    /// Introduces the sender, a member, and asks for the records of all members. The reply is `Members`. Sent by a node
-    /// that starts or hears from no other member.
+    /// Introduces the sender, a member, and asks for the records of all members. A node sends it when it starts, or
+    /// when it hears from no other member. The response is `Members`.
     AskMembers(Box<NodeInfo>),
-    /// The sender's record, and those that it has of other members.
+    /// The sender's own record, and the records that it has of other members.
     Members(Vec<NodeInfo>),
     /// The request was carried out.
     Ok,
-    /// An empty node asks to become a member (G10). The reply is `Admitted`, or `Declined` as long as it is none.
-    /// The node knows the cluster versions up to this one.
+    /// An empty node asks to become a member (G10), and names the highest cluster version that it supports. The
+    /// response is `Declined` until the voters have made it a member, and then `Admitted`.
     Join(Box<NodeInfo>, #[serde(skip)] ClusterVersion),
-    /// The receiver is a member.
+    /// The receiver has become a member.
     Admitted(Box<Admission>),
-    /// A request about the decision on a topology. The reply is `DecisionAnswer`.
+    /// A Paxos request about the next topology. The response is `DecisionAnswer`.
     Decision(Box<decisions::Request<Topology>>),
-    /// The answer to a request about a decision.
+    /// The response to a `Decision`.
     DecisionAnswer(Box<Answer<Topology>>),
-    /// What the driver of the topology needs to know of the sender (G17). The reply is `Ok`.
+    /// The sender's progress, for the voter that computes the next topology (G17). The response is `Ok`.
     Report(Box<Report>),
-    /// The sender has all data again that it should have. The text says what was missing. The reply is `Ok`.
+    /// The sender once more has all the data that it should have. The text says what was missing. The response is `Ok`.
     Repaired(String),
-    /// Asks whether the cluster version can rise (G18). The reply is `Version`. Release 0.1.0 declines it as malformed.
+    /// Asks whether the cluster version can rise (G18). The response is `Version`. Release 0.1.0 declines this request
+    /// as malformed.
     AskVersion(Question),
-    /// Where the sender stands in an upgrade.
-    Version(Standing),
-    /// A request about the catalogue, from cluster version 7 on. The reply is `CatalogueAnswer`.
+    /// Which cluster version the sender supports, and whether it has agreed to an upgrade.
+    Version(UpgradeReadiness),
+    /// A request about the catalogue, from cluster version 7 on. The response is `CatalogueAnswer`.
     Catalogue(Box<catalogue::Request>),
-    /// The answer to a request about the catalogue.
+    /// The response to a `Catalogue` request.
     CatalogueAnswer(Box<catalogue::Answer>),
-    /// Asks for the time, from cluster version 8 on. The reply is `Time`. The number is the sender's monotonic clock in µs, by
-    /// which it recognises a late reply.
+    /// Asks for the time, from cluster version 8 on. The number is the sender's monotonic clock in µs, by which the
+    /// sender recognises a late response. The response is `Time`.
     AskTime(u64),
     /// The sender's time, in µs since 1970.
     Time {
-        /// Its wall clock.
+        /// The sender's wall clock.
         wall_us: u64,
-        /// The time on which the clocks of a majority have agreed, if it knows one.
+        /// The time on which the clocks of a majority have agreed, if the sender knows one.
         confirmed_us: Option<u64>,
     },
 }
@@ -183,8 +190,14 @@ impl Message {
     /// Encodes the message for the wire.
     pub fn encode(&self) -> Vec<u8> {
         let trailer = self.trailer();
-        let format = if trailer.is_empty() || self.is_for_every_release() { FORMAT } else { FORMAT_VERSIONED };
-        let format = if self.joins_a_region() { FORMAT_REGION } else { format };
+        let format = if self.joins_a_region() {
+            FORMAT_REGION
+        } else if trailer.is_empty() || self.is_for_every_release() {
+            FORMAT
+        } else {
+            FORMAT_VERSIONED
+        };
+
         let mut bytes = vec![format];
         postcard::to_extend(self, &mut bytes).expect("writing to a vector cannot fail");
         bytes.extend(trailer);
@@ -193,15 +206,14 @@ impl Message {
 
     /// Decodes a message from the wire.
     pub fn decode(bytes: &[u8]) -> Result<Self, MessageError> {
-        match bytes.split_first() {
-            Some((&(FORMAT..=FORMAT_REGION), rest)) => {
-                let (mut message, trailer) =
-                    postcard::take_from_bytes::<Self>(rest).map_err(|_| MessageError::Malformed)?;
-                message.take_trailer(trailer)?;
-                Ok(message)
-            }
-            other => Err(MessageError::Format(other.map(|(first, _)| *first))),
+        let Some((&format, body)) = bytes.split_first() else { return Err(MessageError::Format(None)) };
+        if !(FORMAT..=FORMAT_REGION).contains(&format) {
+            return Err(MessageError::Format(Some(format)));
         }
+
+        let (mut message, trailer) = postcard::take_from_bytes::<Self>(body).map_err(|_| MessageError::Malformed)?;
+        message.apply_trailer(trailer)?;
+        Ok(message)
     }
 }
 

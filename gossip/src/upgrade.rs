@@ -1,11 +1,19 @@
-//! Raises the cluster version once every member knows a higher one (G18 to G20).
+//! Raises the cluster version once every member runs a release that supports a higher one.
 //!
-//! A member whose release is ahead of its cluster asks all members where they stand. If nothing has been in the way for the
-//! settle time, the driver of the topology asks each for a [`Pledge`]. So does a member at which an operator finishes the
-//! upgrade. With all pledges, it proposes the same topology with the higher version.
+//! 1. A member whose release is ahead of the cluster version polls all members for the version that they support.
+//! 2. When there has been no [`Obstacle`] for the settle time, the voter that drives topology changes asks each member
+//!    for a [`Pledge`]: a durable promise not to go back to an earlier release (G18).
+//! 3. With all pledges, that voter proposes the same topology with the higher version.
 //!
-//! [`Upgrade::tick`] returns the questions to send, [`Upgrade::handle`] answers one, and [`Upgrade::reply`] takes an answer.
-//! The driver makes [`Decisions::state`] durable before it sends an answer. A question to the node itself takes the same way.
+//! A pledge ends with the next decided topology. If none comes, the member proposes an unchanged one, so that a failed
+//! attempt does not prevent a downgrade for good (G20).
+//!
+//! An operator can *hold* the cluster at its version, which stops step 2 (G19). An operator can also *order* any member
+//! to finish the upgrade. That member then runs steps 2 and 3 itself, despite a hold and without the settle time.
+//!
+//! The caller does the I/O. [`Upgrade::tick`] returns the requests to send, [`Upgrade::handle`] responds to one, and
+//! [`Upgrade::reply`] takes a response. Pledges are stored in [`Decisions::state`], which the caller makes durable
+//! before it sends a response. A request to the node itself takes the same path.
 
 mod options;
 mod status;
@@ -17,56 +25,63 @@ use rondo_ring::{ClusterVersion, NodeId, Topology};
 
 use crate::consensus::decisions::{Decided, Decisions, Position};
 use crate::message::Message;
-pub use crate::message::upgrade::{Pledge, Question, Standing};
+pub use crate::message::upgrade::{Pledge, Question, UpgradeReadiness};
 pub use options::UpgradeOptions;
 pub use status::{Obstacle, Stage, Status};
 
-/// Interval between two rounds of questions.
+/// Interval between two rounds of requests.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of members that a round asks, in turn. All are asked for pledges, and after an operator's command.
+/// Number of members that one round polls, in rotation. A round asks all members if it collects pledges, or follows an
+/// operator's command.
 const ASKED_MAX: usize = 8;
 /// A member that has pledged waits this long for the decision. Then it proposes an unchanged topology (G20).
 const PLEDGE_MAX: Duration = Duration::from_secs(10);
-/// An operator's order to finish ends after this time.
+/// An operator's order to finish the upgrade expires after this time.
 const ORDER_MAX: Duration = Duration::from_secs(20);
-/// It ends after this time if something is in the way. A member that has just started may still count as down before.
+/// An order expires after this shorter time if it cannot be carried out. It does not expire at once, because a member
+/// that has just started may still count as down.
 const ORDER_MIN: Duration = Duration::from_secs(2);
 /// The words with which release 0.1.0 declines a message that it does not know.
 pub const NOT_UNDERSTOOD: &str = "malformed membership message";
 
-/// The part of one member in upgrades.
+/// The state machine with which one member takes part in upgrades.
 #[derive(Clone, Debug)]
 pub struct Upgrade {
     this: NodeId,
+    /// The highest cluster version that this node's release supports.
     highest: ClusterVersion,
     options: UpgradeOptions,
+    /// See [`Upgrade::held`].
     held: Option<ClusterVersion>,
-    /// The last answer of each member.
-    standings: BTreeMap<NodeId, Standing>,
+    /// The last response of each member.
+    responses: BTreeMap<NodeId, UpgradeReadiness>,
     next_round: Duration,
     /// The index of the member with which the next round begins.
-    turn: usize,
-    asks_all: bool,
-    /// The topology to which the next two times belong.
+    next_member: usize,
+    /// Whether the next round must tell all members about a new hold.
+    announces_hold: bool,
+    /// The topology to which `ready_since` and `pledged_since` refer.
     position: Position,
-    /// Since when nothing has been in the way.
+    /// Since when neither an obstacle nor a hold has kept the version from rising.
     ready_since: Option<Duration>,
+    /// Since when this node has been bound by a pledge.
     pledged_since: Option<Duration>,
+    /// When an operator ordered this node to finish the upgrade, as long as the order is in force.
     ordered_at: Option<Duration>,
 }
 
 impl Upgrade {
-    /// `highest`: the highest cluster version that this node knows. `held`: as it was persisted.
+    /// `highest` is the highest cluster version that this node supports. `held` is the persisted [`Upgrade::held`].
     pub fn new(this: NodeId, highest: ClusterVersion, options: UpgradeOptions, held: Option<ClusterVersion>) -> Self {
         Self {
             this,
             highest,
             options,
             held,
-            standings: BTreeMap::new(),
+            responses: BTreeMap::new(),
             next_round: Duration::ZERO,
-            turn: 0,
-            asks_all: false,
+            next_member: 0,
+            announces_hold: false,
             position: Position::NONE,
             ready_since: None,
             pledged_since: None,
@@ -74,8 +89,8 @@ impl Upgrade {
         }
     }
 
-    /// The highest version at which an operator has held the cluster. The driver persists it. It spreads to all members, so
-    /// it outlives the one that was told.
+    /// The highest version at which an operator has held the cluster. The caller persists it. It spreads to all
+    /// members, so the hold outlives the member that received the command.
     pub fn held(&self) -> Option<ClusterVersion> {
         self.held
     }
@@ -86,16 +101,21 @@ impl Upgrade {
         if decisions.state().pledge.is_some() {
             return false;
         }
+
         self.held = self.held.max(Some(decisions.known().cluster_version()));
-        (self.ordered_at, self.asks_all, self.next_round) = (None, true, Duration::ZERO);
+        self.ordered_at = None;
+
+        self.announces_hold = true;
+        self.next_round = Duration::ZERO;
         true
     }
 
     /// Takes an operator's order to finish the upgrade now, even if it is held.
     pub fn finish(&mut self, now: Duration) {
         if self.ordered_at.is_none() {
-            self.standings.clear();
-            (self.ordered_at, self.next_round) = (Some(now), now);
+            self.responses.clear();
+            self.ordered_at = Some(now);
+            self.next_round = now;
         }
     }
 
@@ -104,147 +124,228 @@ impl Upgrade {
         self.ordered_at.is_some()
     }
 
-    /// Answers a question.
-    pub fn handle(&mut self, question: Question, decisions: &mut Decisions<Topology>) -> Standing {
-        self.held = self.held.max(question.held);
-        let after = decisions.known().position();
-        if let Some(pledge) = question.pledge
-            && pledge.after == after
-            && pledge.version <= self.highest
-            && (question.is_ordered || !self.holds(decisions.known()))
-        {
-            decisions.pledge(pledge.version);
-        }
-        let pledge = decisions.state().pledge.map(|version| Pledge { after, version });
-        Standing { highest: self.highest, held: self.held, always_holds: self.options.hold, pledge }
-    }
+    /// Responds to a member's request, and gives the pledge that it asks for if this node can.
+    pub fn handle(&mut self, request: Question, decisions: &mut Decisions<Topology>) -> UpgradeReadiness {
+        self.held = self.held.max(request.held);
+        let position = decisions.known().position();
 
-    /// Takes the answer to a question. One that got no answer need not be reported.
-    pub fn reply(&mut self, from: NodeId, answer: &Message) {
-        match answer {
-            Message::Version(standing) => {
-                self.held = self.held.max(standing.held);
-                self.standings.insert(from, *standing)
+        if let Some(wanted) = request.pledge {
+            let is_current = wanted.after == position;
+            let is_supported = wanted.version <= self.highest;
+            let is_allowed = request.is_ordered || !self.is_held_here(decisions.known());
+            if is_current && is_supported && is_allowed {
+                decisions.pledge(wanted.version);
             }
-            Message::Declined(why) if why == NOT_UNDERSTOOD => self.standings.insert(from, Standing::default()),
-            _ => self.standings.remove(&from),
-        };
+        }
+
+        let pledge = decisions.state().pledge.map(|version| Pledge { after: position, version });
+        UpgradeReadiness { highest: self.highest, held: self.held, always_holds: self.options.hold, pledge }
     }
 
-    /// Proposes what is due. Returns the questions to send now, with their receivers. Must be called often.
+    /// Takes a member's response. A request that got no response need not be reported.
+    pub fn reply(&mut self, from: NodeId, response: &Message) {
+        match response {
+            Message::Version(report) => {
+                self.held = self.held.max(report.held);
+                self.responses.insert(from, *report);
+            }
+            // By not understanding the request, the member reveals that it runs release 0.1.0.
+            Message::Declined(why) if why == NOT_UNDERSTOOD => {
+                self.responses.insert(from, UpgradeReadiness::default());
+            }
+            _ => {
+                self.responses.remove(&from);
+            }
+        }
+    }
+
+    /// Proposes what is due. Returns the requests to send now, with their receivers. Must be called often.
     pub fn tick(
         &mut self,
         decisions: &mut Decisions<Topology>,
         down: &BTreeSet<NodeId>,
         now: Duration,
     ) -> Vec<(NodeId, Question)> {
-        let mut pledge = None;
-        if decisions.known().cluster_version() < self.highest {
-            self.observe(decisions, down, now);
-            pledge =
-                self.is_due(decisions, down, now).then_some(Pledge { after: self.position, version: self.highest });
-            self.propose(decisions, pledge, now);
-        } else {
+        if decisions.known().cluster_version() >= self.highest {
             self.ordered_at = None;
-            self.standings.clear();
-            if !self.asks_all {
-                return Vec::new();
+            self.responses.clear();
+
+            // There is nothing to upgrade, but the members must still hear of a new hold.
+            if self.announces_hold {
+                return self.requests(decisions.known(), None, now);
             }
+            return Vec::new();
         }
-        self.questions(decisions.known(), pledge, now)
+
+        self.update_timers(decisions, down, now);
+
+        let wanted = if self.collects_pledges(decisions, down, now) {
+            Some(Pledge { after: self.position, version: self.highest })
+        } else {
+            None
+        };
+        self.propose_if_due(decisions, wanted, now);
+        self.requests(decisions.known(), wanted, now)
     }
 
     /// How far the upgrade of a cluster with this topology has come.
     pub fn status(&self, topology: &Topology, down: &BTreeSet<NodeId>, now: Duration) -> Status {
-        let (version, is_held) = (topology.cluster_version(), self.is_held(topology));
-        let stage = match self.obstacles(topology, down) {
-            _ if version >= self.highest => Stage::Finished,
-            _ if self.pledged_since.is_some() => Stage::Finishing,
-            obstacles if !obstacles.is_empty() => Stage::Waiting(obstacles),
-            _ if is_held => Stage::Held,
-            _ => Stage::Settling(self.left_to_settle(now)),
+        let version = topology.cluster_version();
+        let is_held = self.is_held_anywhere(topology);
+        let obstacles = self.obstacles(topology, down);
+
+        let stage = if version >= self.highest {
+            Stage::Finished
+        } else if self.pledged_since.is_some() {
+            Stage::Finishing
+        } else if !obstacles.is_empty() {
+            Stage::Waiting(obstacles)
+        } else if is_held {
+            Stage::Held
+        } else {
+            Stage::Settling(self.left_to_settle(now))
         };
         Status { version, is_held, stage }
     }
 
-    /// Whether this node holds the version.
-    fn holds(&self, topology: &Topology) -> bool {
+    /// Whether this node's settings, or an operator's command, hold the cluster at its version.
+    fn is_held_here(&self, topology: &Topology) -> bool {
         self.options.hold || self.held >= Some(topology.cluster_version())
     }
 
-    /// Whether any member does.
-    fn is_held(&self, topology: &Topology) -> bool {
-        self.holds(topology) || self.standings.values().any(|standing| standing.always_holds)
+    /// Whether this node or any other member holds the cluster at its version.
+    fn is_held_anywhere(&self, topology: &Topology) -> bool {
+        self.is_held_here(topology) || self.responses.values().any(|response| response.always_holds)
     }
 
+    /// Everything that keeps the version from rising, except for a hold.
     fn obstacles(&self, topology: &Topology, down: &BTreeSet<NodeId>) -> Vec<Obstacle> {
-        let of_members = topology.members().iter().filter_map(|member| match self.standings.get(&member.id) {
-            _ if down.contains(&member.id) => Some(Obstacle::Down(member.id)),
-            None => Some(Obstacle::Silent(member.id)),
-            Some(standing) => (standing.highest < self.highest).then_some(Obstacle::Earlier(member.id)),
-        });
-        of_members.chain(topology.is_changing().then_some(Obstacle::Moving)).collect()
+        let mut obstacles: Vec<_> =
+            topology.members().iter().filter_map(|member| self.obstacle_of(member.id, down)).collect();
+        if topology.is_changing() {
+            obstacles.push(Obstacle::Moving);
+        }
+        obstacles
+    }
+
+    fn obstacle_of(&self, member: NodeId, down: &BTreeSet<NodeId>) -> Option<Obstacle> {
+        if down.contains(&member) {
+            return Some(Obstacle::Down(member));
+        }
+
+        match self.responses.get(&member) {
+            None => Some(Obstacle::Silent(member)),
+            Some(response) if response.highest < self.highest => Some(Obstacle::Earlier(member)),
+            Some(_) => None,
+        }
     }
 
     fn left_to_settle(&self, now: Duration) -> Duration {
-        (self.ready_since.unwrap_or(now) + Duration::from_secs(self.options.settle_s.into())).saturating_sub(now)
+        let settle_time = Duration::from_secs(self.options.settle_s.into());
+        let settled_at = self.ready_since.unwrap_or(now) + settle_time;
+        settled_at.saturating_sub(now)
     }
 
-    /// Starts and stops the timers.
-    fn observe(&mut self, decisions: &Decisions<Topology>, down: &BTreeSet<NodeId>, now: Duration) {
+    /// Starts and stops the timers of the operator's order, the settle time and this node's pledge.
+    fn update_timers(&mut self, decisions: &Decisions<Topology>, down: &BTreeSet<NodeId>, now: Duration) {
         let topology = decisions.known();
         if self.position != topology.position() {
-            (self.position, self.ready_since, self.pledged_since) = (topology.position(), None, None);
+            self.position = topology.position();
+            self.ready_since = None;
+            self.pledged_since = None;
         }
-        self.standings.retain(|node, _| topology.member(*node).is_some());
+
+        self.responses.retain(|node, _| topology.member(*node).is_some());
         let obstacles = self.obstacles(topology, down);
-        let is_possible = obstacles.iter().all(|obstacle| matches!(obstacle, Obstacle::Silent(_)));
-        self.ordered_at.take_if(|at| now >= *at + if is_possible { ORDER_MAX } else { ORDER_MIN });
-        let is_ready = obstacles.is_empty() && (self.is_ordered() || !self.is_held(topology));
-        self.ready_since = is_ready.then(|| self.ready_since.unwrap_or(now));
-        self.pledged_since = decisions.state().pledge.map(|_| self.pledged_since.unwrap_or(now));
+
+        // An order gets its full time as long as only responses are missing.
+        let only_awaits_responses = obstacles.iter().all(|obstacle| matches!(obstacle, Obstacle::Silent(_)));
+        let order_timeout = if only_awaits_responses { ORDER_MAX } else { ORDER_MIN };
+        if self.ordered_at.is_some_and(|ordered_at| now >= ordered_at + order_timeout) {
+            self.ordered_at = None;
+        }
+
+        let is_allowed = self.is_ordered() || !self.is_held_anywhere(topology);
+        if obstacles.is_empty() && is_allowed {
+            self.ready_since.get_or_insert(now);
+        } else {
+            self.ready_since = None;
+        }
+
+        if decisions.state().pledge.is_some() {
+            self.pledged_since.get_or_insert(now);
+        } else {
+            self.pledged_since = None;
+        }
     }
 
-    /// Whether this node is to collect the pledges.
-    fn is_due(&self, decisions: &Decisions<Topology>, down: &BTreeSet<NodeId>, now: Duration) -> bool {
-        let has_settled = self.left_to_settle(now).is_zero() && decisions.driver(down) == Some(self.this);
-        self.ready_since.is_some() && (self.is_ordered() || has_settled)
+    /// Whether this node should collect the pledges now.
+    fn collects_pledges(&self, decisions: &Decisions<Topology>, down: &BTreeSet<NodeId>, now: Duration) -> bool {
+        if self.ready_since.is_none() {
+            return false;
+        }
+        if self.is_ordered() {
+            return true;
+        }
+        self.left_to_settle(now).is_zero() && decisions.driver(down) == Some(self.this)
     }
 
-    /// Proposes the higher version if every member has given this pledge, or else the end of a pledge that is too old.
-    fn propose(&mut self, decisions: &mut Decisions<Topology>, wanted: Option<Pledge>, now: Duration) {
-        let has_pledged = |node| self.standings.get(&node).is_some_and(|standing| standing.pledge == wanted);
-        let given = wanted.filter(|_| decisions.known().members().iter().all(|member| has_pledged(member.id)));
+    /// Proposes the higher version if every member has given the `wanted` pledge. Otherwise, if this node's own pledge
+    /// is overdue, proposes an unchanged topology to end it (G20).
+    fn propose_if_due(&self, decisions: &mut Decisions<Topology>, wanted: Option<Pledge>, now: Duration) {
+        if decisions.is_proposing() {
+            return;
+        }
+
+        let topology = decisions.known();
         let is_overdue = self.pledged_since.is_some_and(|since| now >= since + PLEDGE_MAX);
-        if (given.is_some() || is_overdue)
-            && !decisions.is_proposing()
-            && let Some(mut next) = decisions.known().renewed()
-        {
-            next.raise_cluster_version(given.map_or(next.cluster_version(), |pledge| pledge.version));
+        let version = match wanted {
+            Some(pledge) if self.have_all_given(pledge, topology) => pledge.version,
+            _ if is_overdue => topology.cluster_version(),
+            _ => return,
+        };
+
+        if let Some(mut next) = topology.renewed() {
+            next.raise_cluster_version(version);
             decisions.propose(next);
         }
     }
 
-    fn questions(&mut self, topology: &Topology, pledge: Option<Pledge>, now: Duration) -> Vec<(NodeId, Question)> {
+    /// Whether every member has reported this pledge.
+    fn have_all_given(&self, pledge: Pledge, topology: &Topology) -> bool {
+        let mut responses = topology.members().iter().map(|member| self.responses.get(&member.id));
+        responses.all(|response| response.is_some_and(|response| response.pledge == Some(pledge)))
+    }
+
+    /// The next round of requests, if it is due. `pledge` is the pledge to ask for.
+    fn requests(&mut self, topology: &Topology, pledge: Option<Pledge>, now: Duration) -> Vec<(NodeId, Question)> {
         if now < self.next_round {
             return Vec::new();
         }
-        let question = Question { held: self.held, pledge, is_ordered: self.is_ordered() };
-        let asks_all = std::mem::take(&mut self.asks_all) || question.is_ordered || pledge.is_some();
-        let (members, first) = (topology.members(), self.turn);
+        self.next_round = now + ASK_INTERVAL;
+
+        let request = Question { held: self.held, pledge, is_ordered: self.is_ordered() };
+        let asks_all = self.announces_hold || request.is_ordered || pledge.is_some();
+        self.announces_hold = false;
+
+        let members = topology.members();
         let count = if asks_all { members.len() } else { members.len().min(ASKED_MAX) };
-        (self.turn, self.next_round) = ((first + count) % members.len(), now + ASK_INTERVAL);
-        members.iter().cycle().skip(first).take(count).map(|member| (member.id, question)).collect()
+        let first = self.next_member;
+        self.next_member = (first + count) % members.len();
+
+        members.iter().cycle().skip(first).take(count).map(|member| (member.id, request)).collect()
     }
 }
 
-/// Why a node that knows the cluster versions up to `highest` cannot join (G18). `None` if it can.
+/// Why a node that supports the cluster versions up to `highest` cannot join (G18). `None` if it can.
 pub fn refuse_join(topology: &Topology, highest: ClusterVersion) -> Option<String> {
     let version = topology.cluster_version();
-    (highest < version).then(|| {
-        format!(
-            "this node's release is too old: it supports cluster version {highest}, and the cluster is at {version}; \
-             start it with the release that the members run"
-        )
-    })
+    if highest >= version {
+        return None;
+    }
+
+    Some(format!(
+        "this node's release is too old: it supports cluster version {highest}, and the cluster is at {version}; \
+         start it with the release that the members run"
+    ))
 }

@@ -1,4 +1,10 @@
-//! What nodes tell each other to found a cluster, or to join one.
+//! The contents of the messages with which nodes bootstrap a cluster or join one.
+//!
+//! Nodes without a cluster, called *candidates*, find each other by exchanging [`Candidates`]. One of them then
+//! proposes a [`BootstrapRecord`], which the others accept. A node that joins later receives an [`Admission`].
+//!
+//! Postcard does not encode the cluster versions in these types. They travel in the message's trailer, which release
+//! 0.1.0 ignores.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,10 +16,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::records::node_info::NodeInfo;
 
-/// Settings that all founders must share.
+/// Settings that all initial members must share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BootstrapOptions {
-    /// The number of nodes that found the cluster.
+    /// The number of nodes that bootstrap the cluster.
     pub expect: u8,
     /// Q, the number of partitions.
     pub partitions: PartitionCount,
@@ -26,14 +32,14 @@ pub struct BootstrapOptions {
 pub struct Candidates {
     /// The sender's record.
     pub this: NodeInfo,
-    /// The settings of the cluster to found. `None` if the sender only waits for a cluster.
+    /// The settings of the cluster to bootstrap. `None` if the sender only waits for a cluster to join.
     pub options: Option<BootstrapOptions>,
     /// The candidates that the sender knows.
     pub known: Vec<CandidateAddress>,
-    /// The id of a formed cluster that the sender has heard of. It is passed on, because all seeds of the next node may
-    /// be outside that cluster (G3).
+    /// The id of an existing cluster that the sender has heard of. Candidates pass it on, because the receiver may have
+    /// no seed in that cluster, and must still not bootstrap another (G3).
     pub formed: Option<u128>,
-    /// The highest cluster version with which the sender founds a cluster.
+    /// The highest cluster version with which the sender would bootstrap a cluster.
     #[serde(skip)]
     pub version: ClusterVersion,
 }
@@ -49,40 +55,44 @@ pub struct CandidateAddress {
     pub peer_socket: Option<SocketAddr>,
 }
 
-/// A cluster as it was founded. Every member stores the same bytes.
+/// A cluster as it was bootstrapped. Every member stores the same bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BootstrapRecord {
     /// The id of the new cluster. It also identifies the proposal.
     pub cluster: u128,
-    /// The node that proposed the founding.
+    /// The node that proposed the cluster.
     pub proposer: NodeId,
-    /// The founders, sorted by id.
+    /// The initial members, sorted by id.
     pub members: Vec<NodeInfo>,
-    /// The founding layout, epoch 1.
+    /// The first layout, with epoch 1.
     pub layout: Layout,
-    /// The cluster version at the beginning: the highest one that every founder has offered.
+    /// The first cluster version: the highest one that every initial member has offered.
     #[serde(default, skip_serializing_if = "ClusterVersion::is_first", with = "only_in_json")]
     pub version: ClusterVersion,
 }
 
 impl BootstrapRecord {
-    /// The first topology of the cluster, with the founding layout. It is the same on every member. A founding for which
-    /// this fails is neither proposed nor accepted.
+    /// The cluster's first topology, which is the same on every member. A record for which this fails is neither
+    /// proposed nor accepted.
     pub fn topology(&self) -> Result<Topology, TopologyError> {
         let members = self.members.iter().map(NodeInfo::topology_member).collect();
         let mut topology = Topology::bootstrap_with(members, Arc::new(self.layout.clone()))?;
-        if !topology.places().is_empty() && self.version < ClusterVersion::REGIONS {
+
+        // The cluster version must support the features that the topology uses: regions, and its replication factor.
+        let has_regions = !topology.places().is_empty();
+        if has_regions && self.version < ClusterVersion::REGIONS {
             return Err(TopologyError::Version);
         }
         if topology.n().get() > self.version.replicas_max() {
             return Err(TopologyError::Replicas);
         }
+
         topology.set_cluster_version(self.version);
         Ok(topology)
     }
 }
 
-/// The outcome of a proposal.
+/// The outcome of a bootstrap proposal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProposalOutcome {
     /// The cluster is formed.
@@ -96,7 +106,7 @@ pub enum ProposalOutcome {
 /// What a new member needs to know of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Admission {
-    /// The cluster.
+    /// The cluster as it was bootstrapped.
     pub bootstrap_record: BootstrapRecord,
     /// A topology that names the new member.
     pub topology: Topology,

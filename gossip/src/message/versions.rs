@@ -1,4 +1,14 @@
-//! What is encoded at the end of a message: its cluster versions, and the parts of its topology that later releases added.
+//! The *trailer* of a message: the bytes after its postcard encoding.
+//!
+//! Release 0.1.0 fixed the postcard encoding of bootstrap records and topologies, and ignores any bytes after it. The
+//! fields that later releases added therefore travel in the trailer, in this order:
+//!
+//! 1. One byte for the cluster version of the introduction, bootstrap record or request to join, if there is one.
+//! 2. One byte for the cluster version of the topology, if there is one.
+//! 3. The later parts of that topology, each encoded with postcard: its former members, its replica slots (`places`),
+//!    its losses and its compatibility. Empty parts at the end are left out.
+//!
+//! If all of the versions are the first cluster version, the trailer is empty.
 
 use rondo_ring::regions::region_of;
 use rondo_ring::{ClusterVersion, Topology};
@@ -8,7 +18,8 @@ use super::{Message, MessageError};
 use crate::consensus::decisions::{Answer, Request};
 
 impl Message {
-    /// Whether a node may ignore the versions. It needs these messages to find its cluster, and stores nothing of them.
+    /// Whether release 0.1.0 may read this message and ignore its trailer. A node needs these messages to find its
+    /// cluster, and stores nothing of them.
     pub(super) fn is_for_every_release(&self) -> bool {
         matches!(self, Self::Introduce(_) | Self::Formed(_) | Self::Join(..))
     }
@@ -18,56 +29,56 @@ impl Message {
         matches!(self, Self::Join(info, _) if region_of(&info.zone).is_some())
     }
 
-    /// The versions in the order of the fields, and then the [later parts](append_later_parts) of a topology.
-    /// Empty in the first version.
+    /// Encodes the trailer.
     pub(super) fn trailer(&self) -> Vec<u8> {
-        let own = match self {
-            Self::Introduce(candidates) => Some(candidates.version),
-            Self::Formed(bootstrap_record) | Self::Propose(bootstrap_record) | Self::Commit(bootstrap_record) => {
-                Some(bootstrap_record.version)
-            }
-            Self::Join(_, version) => Some(*version),
-            Self::Admitted(admission) => Some(admission.bootstrap_record.version),
-            _ => None,
-        };
-        let versions = own.into_iter().chain(self.topology().map(Topology::cluster_version));
-        if versions.clone().all(|version| version.is_first()) {
+        let topology = self.topology();
+        let versions = [self.bootstrap_version(), topology.map(Topology::cluster_version)];
+        if versions.iter().flatten().all(|version| version.is_first()) {
             return Vec::new();
         }
-        let mut bytes = Vec::from_iter(versions.map(|version| version.0));
-        if let Some(topology) = self.topology() {
+
+        let mut bytes: Vec<u8> = versions.iter().flatten().map(|version| version.0).collect();
+        if let Some(topology) = topology {
             append_later_parts(topology, &mut bytes);
         }
         bytes
     }
 
-    /// Sets what [`trailer`](Self::trailer) has returned.
-    pub(super) fn take_trailer(&mut self, trailer: &[u8]) -> Result<(), MessageError> {
-        let mut rest = trailer.iter();
-        let mut next = || rest.next().copied().map(ClusterVersion).unwrap_or_default();
-        match self {
-            Self::Introduce(candidates) => candidates.version = next(),
-            Self::Formed(bootstrap_record) | Self::Propose(bootstrap_record) | Self::Commit(bootstrap_record) => {
-                bootstrap_record.version = next()
-            }
-            Self::Join(_, version) => *version = next(),
-            Self::Admitted(admission) => admission.bootstrap_record.version = next(),
-            _ => {}
+    /// Decodes a [`trailer`](Self::trailer), and fills in the fields that it carries.
+    pub(super) fn apply_trailer(&mut self, mut trailer: &[u8]) -> Result<(), MessageError> {
+        if let Some(version) = self.bootstrap_version_mut() {
+            *version = take_version(&mut trailer);
         }
-        let Some(topology) = self.topology_mut() else { return Ok(()) };
-        topology.set_cluster_version(next());
-        let mut rest = if topology.cluster_version() >= ClusterVersion::FORMER_MEMBERS { rest.as_slice() } else { &[] };
-        topology.set_former_members(take_part(&mut rest)?);
-        topology.set_places(take_part(&mut rest)?).map_err(|_| MessageError::Malformed)?;
-        if topology.cluster_version() >= ClusterVersion::LOSSES {
-            topology.set_losses(take_part(&mut rest)?);
-        }
-        if topology.cluster_version() >= ClusterVersion::COMPATIBILITY {
-            topology.set_compatibility(take_part(&mut rest)?);
+
+        if let Some(topology) = self.topology_mut() {
+            topology.set_cluster_version(take_version(&mut trailer));
+            read_later_parts(topology, trailer)?;
         }
         Ok(())
     }
 
+    /// The cluster version of the message's introduction, bootstrap record or request to join.
+    fn bootstrap_version(&self) -> Option<ClusterVersion> {
+        match self {
+            Self::Introduce(candidates) => Some(candidates.version),
+            Self::Formed(record) | Self::Propose(record) | Self::Commit(record) => Some(record.version),
+            Self::Join(_, version) => Some(*version),
+            Self::Admitted(admission) => Some(admission.bootstrap_record.version),
+            _ => None,
+        }
+    }
+
+    fn bootstrap_version_mut(&mut self) -> Option<&mut ClusterVersion> {
+        match self {
+            Self::Introduce(candidates) => Some(&mut candidates.version),
+            Self::Formed(record) | Self::Propose(record) | Self::Commit(record) => Some(&mut record.version),
+            Self::Join(_, version) => Some(version),
+            Self::Admitted(admission) => Some(&mut admission.bootstrap_record.version),
+            _ => None,
+        }
+    }
+
+    /// The topology that the message carries, if any.
     fn topology(&self) -> Option<&Topology> {
         match self {
             Self::Admitted(admission) => Some(&admission.topology),
@@ -99,7 +110,7 @@ impl Message {
     }
 }
 
-/// Appends the former members, the places, the losses and the compatibility. Empty parts at the end are left out.
+/// Appends the former members, the replica slots, the losses and the compatibility, up to the last that is not empty.
 fn append_later_parts(topology: &Topology, bytes: &mut Vec<u8>) {
     let former = topology.former_members();
     let places = topology.places();
@@ -123,12 +134,38 @@ fn append_later_parts(topology: &Topology, bytes: &mut Vec<u8>) {
     written.expect("writing to a vector cannot fail");
 }
 
-/// Takes the next part of a trailer. Empty parts at its end are left out.
+/// Decodes what [`append_later_parts`] has encoded, as far as the topology's cluster version has these parts.
+fn read_later_parts(topology: &mut Topology, bytes: &[u8]) -> Result<(), MessageError> {
+    let version = topology.cluster_version();
+    let mut rest = if version >= ClusterVersion::FORMER_MEMBERS { bytes } else { &[] };
+
+    topology.set_former_members(take_part(&mut rest)?);
+    topology.set_places(take_part(&mut rest)?).map_err(|_| MessageError::Malformed)?;
+
+    if version >= ClusterVersion::LOSSES {
+        topology.set_losses(take_part(&mut rest)?);
+    }
+    if version >= ClusterVersion::COMPATIBILITY {
+        topology.set_compatibility(take_part(&mut rest)?);
+    }
+    Ok(())
+}
+
+/// Takes a cluster version from the front of `rest`. A version that was left out is the first one.
+fn take_version(rest: &mut &[u8]) -> ClusterVersion {
+    match rest.split_off_first() {
+        Some(&byte) => ClusterVersion(byte),
+        None => ClusterVersion::default(),
+    }
+}
+
+/// Takes a part of a topology from the front of `rest`. A part that was left out is empty.
 fn take_part<T: DeserializeOwned + Default>(rest: &mut &[u8]) -> Result<T, MessageError> {
     if rest.is_empty() {
         return Ok(T::default());
     }
-    let part;
-    (part, *rest) = postcard::take_from_bytes(rest).map_err(|_| MessageError::Malformed)?;
+
+    let (part, remainder) = postcard::take_from_bytes(rest).map_err(|_| MessageError::Malformed)?;
+    *rest = remainder;
     Ok(part)
 }

@@ -1,4 +1,4 @@
-//! Settings of upgrades.
+//! The settings that control when the cluster version rises, and with which version a new cluster begins.
 
 use rondo_ring::ClusterVersion;
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,7 @@ impl Default for UpgradeOptions {
 }
 
 impl UpgradeOptions {
-    /// The highest cluster version with which this node founds a cluster.
+    /// The highest cluster version with which this node would bootstrap a cluster.
     pub fn offered_version(&self) -> ClusterVersion {
         let highest = if self.hold { ClusterVersion::PREVIOUS } else { ClusterVersion::HIGHEST };
         highest.min(ClusterVersion(self.founding_version))

@@ -1,4 +1,7 @@
-//! How far an upgrade has come, for operators.
+//! The progress of an upgrade, as [`Upgrade::status`](super::Upgrade::status) reports it to operators.
+//!
+//! An upgrade waits until every member runs the new release, and then for a settle time. After that, each member
+//! *pledges* not to go back to an earlier release, and the voters raise the cluster version.
 
 use std::time::Duration;
 
@@ -18,12 +21,12 @@ pub struct Status {
 /// How far an upgrade has come.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Stage {
-    /// The cluster has the highest version that this node knows.
+    /// The cluster has the highest version that this node's release supports.
     #[default]
     Finished,
-    /// The version cannot rise.
+    /// The version cannot rise yet, for these reasons.
     Waiting(Vec<Obstacle>),
-    /// Only an operator's word is missing.
+    /// The version could rise, but the upgrade is on hold until an operator finishes it.
     Held,
     /// The version rises after this time.
     Settling(Duration),
@@ -36,23 +39,30 @@ pub enum Stage {
 pub enum Obstacle {
     /// The member is down. It may come back with any release.
     Down(NodeId),
-    /// The member does not know the version.
+    /// The member runs an earlier release, which does not support the new version.
     Earlier(NodeId),
-    /// The member has not answered yet.
+    /// The member has not responded yet.
     Silent(NodeId),
-    /// Partitions move. Each of their decisions would end the pledges.
+    /// Partitions are moving. Each step of the move decides a new topology, which would end the pledges.
     Moving,
 }
 
 impl Obstacle {
     /// The obstacle as a sentence without a full stop.
     pub fn describe(self, topology: &Topology) -> String {
-        let name = |id| topology.member(id).map_or_else(|| id.to_string(), |member| member.name.clone());
         match self {
-            Self::Down(id) => format!("{} is down", name(id)),
-            Self::Earlier(id) => format!("{} runs an earlier release", name(id)),
-            Self::Silent(id) => format!("{} has not reported which release it runs", name(id)),
+            Self::Down(id) => format!("{} is down", name_of(id, topology)),
+            Self::Earlier(id) => format!("{} runs an earlier release", name_of(id, topology)),
+            Self::Silent(id) => format!("{} has not reported which release it runs", name_of(id, topology)),
             Self::Moving => "partitions are moving".into(),
         }
+    }
+}
+
+/// The member's name, or its id if the topology does not include it.
+fn name_of(id: NodeId, topology: &Topology) -> String {
+    match topology.member(id) {
+        Some(member) => member.name.clone(),
+        None => id.to_string(),
     }
 }
