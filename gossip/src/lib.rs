@@ -1,83 +1,99 @@
-//! Membership and failure detection: which nodes are in the cluster, and which of them are alive. The state machines do
-//! no I/O: time, randomness and messages arrive as arguments.
+//! Membership and failure detection: which nodes are in the cluster, which of them are alive, and what its voters have
+//! decided.
 //!
-//! [`Bootstrap`] forms the cluster, or joins it. [`Gossip`] keeps its nodes informed about each other. It combines
-//! push-pull gossip (Demers et al., 1987), the probes of SWIM (Das et al., 2002), which carry the gossip, Lifeguard's local
-//! health (Dadgar et al., 2018), and the φ failure detector of Hayashibara et al. (2004). `docs/internals/gossip.md` describes the
-//! protocol and has measurements.
+//! The crate consists of state machines that do no I/O. Time, randomness and messages arrive as arguments, and the
+//! caller in `node/server/src/membership` sends the requests and stores the state that the machines return.
 //!
-//! A folder uses only those before it: `records`, `consensus` (what the voters decide), `message` (the wire format),
-//! `health` (the verdict on slow and sick nodes), and then `gossip` (failure detection and news), `bootstrap` (the founding)
-//! and `upgrade`.
+//! # Where to start reading
 //!
-//! - **G1** A node accepts one founding at a time, durably. Only the node that proposed the founding can release it. So
-//!   of two foundings that share a member, at most one is ever committed.
-//! - **G2** A founding is committed only after all of its members have accepted it.
-//! - **G3** A node that has heard of a formed cluster never founds another. It asks its seeds first, and members tell
-//!   the process at the address of an absent one.
+//! - `src/bootstrap.rs` forms a new cluster ([`Bootstrap`]), and `src/bootstrap/join.rs` joins an existing one.
+//! - `src/gossip.rs` reports which members are up, suspect or down ([`Gossip`]).
+//! - `src/health.rs` reports which nodes have stalled, and whether this one can write.
+//! - `src/consensus/decisions.rs` decides each topology by Paxos, from the reports of the members
+//!   (`src/consensus/decisions/reports.rs`).
+//! - `src/consensus/catalogue.rs` decides each edit of a bucket or an access token.
+//! - `src/upgrade.rs` raises the cluster version.
+//!
+//! [`Gossip`] combines push-pull gossip (Demers et al., 1987), the probes of SWIM (Das et al., 2002), which carry the
+//! gossip, Lifeguard's local health (Dadgar et al., 2018), and the φ failure detector of Hayashibara et al. (2004).
+//! `docs/internals/gossip.md` describes the protocol and has measurements.
+//!
+//! The modules are layered, and each uses only those before it: `records` (what gossip spreads), `consensus` (what the
+//! voters decide), `message` (the wire format), `health`, and then `gossip`, `bootstrap` and `upgrade`.
+//!
+//! # Invariants
+//!
+//! [`bootstrap`] forms the cluster, and [`gossip`] tracks its members. Each member publishes a *record* with its
+//! address, and a *stamp* orders the records of one member. The *registry* is the gossiped map of bucket properties and
+//! access tokens that clusters use until they have a catalogue.
+//!
+//! - **G1** A node accepts one bootstrap proposal at a time, durably. Only the proposer can release it from that
+//!   proposal. So of two proposals that share a member, at most one is ever committed.
+//! - **G2** A bootstrap proposal is committed only after all of its members have accepted it.
+//! - **G3** A node that has heard of an existing cluster never bootstraps another. It asks its seeds first, and members
+//!   announce their cluster to any process at the address of an absent member.
 //! - **G4** A node is identified by its id, not by its address: a record with a higher stamp replaces the address.
 //! - **G5** The registry converges: the highest version of an entry wins on every node, in any order of messages.
-//! - **G6** Everything is bounded: candidates, members, entries, messages, probes.
-//! - **G7** The table of members converges, in any order of messages. A node's own record overrides what others report.
-//! - **G8** A node is marked down only if at least two nodes, its accusers, could not reach it. If the nodes that are
-//!   able to tell are in several zones, so are the accusers. If no other node can be asked, the node is down only for
-//!   the one that could not reach it.
-//! - **G9** A pause of this node is not silence of the other nodes: time that it did not observe is not counted.
-//! - **G10** An empty node becomes a member by a decision of the voters. It takes the place of another member only if that
-//!   one has the same name and is down.
-//! - **G11** Of several processes with one node id, the one with the newest start is the member. The others end. A process
-//!   that reaches a living one with its id does not start at all (`node/server/src/lifecycle/copies.rs`).
+//! - **G6** Everything is bounded: bootstrap candidates, members, entries, messages, probes.
+//! - **G7** The member table converges, in any order of messages. A node's own record overrides what others report.
+//! - **G8** A node is marked down only if at least two nodes, its *accusers*, could not reach it. If the nodes that can
+//!   probe it are in several zones, the accusers must be in several zones too. If no other node can be asked, the node
+//!   is down only in the view of the one node that could not reach it.
+//! - **G9** Time during which this node was paused does not count as silence of the other nodes.
+//! - **G10** An empty node becomes a member by a decision of the voters. It replaces another member only if that member
+//!   has the same name and is down.
+//! - **G11** If several processes have one node id, the one that started last is the member, and the others exit. A
+//!   process that reaches a live process with its id does not start at all (`node/server/src/lifecycle/copies.rs`).
 //!
-//! [`decisions`] has the chain of decisions that changes the topology of a cluster:
+//! [`decisions`] changes the topology through a chain of decided values. A node *lacks votes* if it was restored from
+//! an old copy of its disk, and so may have forgotten how it voted. A *recovery* continues the chain without a majority
+//! of the voters; the members that remain are its *survivors*. Recoveries are numbered by a *count*.
 //!
-//! - **G12** A decided value has at most one successor. A majority of the voters named in the value decides it.
-//! - **G13** A decided value is never lost. Every later one follows it.
-//! - **G14** A node whose disk may lack votes does not vote until it has learnt a value that was decided since it started.
-//!   If most voters are in that state, all members together decide one, as a recovery that gives up no member.
-//! - **G15** If a majority of the voters is alive and the network is calm, a proposal ends after a bounded number of round
-//!   trips.
-//! - **G16** An operator's recovery takes effect only after all named survivors have agreed. Of two recoveries with the
-//!   same count and a common survivor, at most one takes effect. Without a common survivor, the two refuse each other.
-//!   A survivor ends its own ballot when it agrees.
-//! - **G17** One voter drives the moves. It knows only what the members report to it, so any voter can take its place.
+//! - **G12** A decided value has at most one successor, which a majority of the voters named in the value decides.
+//! - **G13** A decided value is never lost. Every later value descends from it.
+//! - **G14** A node whose disk may lack votes does not vote until it has learnt a value that was decided after it
+//!   started. If most voters are in that state, all members together decide a value, in a recovery that gives up no
+//!   member.
+//! - **G15** If a majority of the voters is alive and the network is calm, a proposal ends after a bounded number of
+//!   round trips.
+//! - **G16** An operator's recovery takes effect only after all of its survivors have agreed. Of two recoveries with
+//!   the same count and a common survivor, at most one takes effect. Without a common survivor, the two sides reject
+//!   each other. A survivor abandons its own proposal when it agrees.
+//! - **G17** One voter, the *driver*, proposes the topologies that move partitions. It knows only what the members
+//!   report to it, so any voter can replace it.
 //!
 //! [`upgrade`] raises the cluster version:
 //!
-//! - **G18** Every member knows the cluster version. It rises only after each has pledged, durably, to run no earlier
-//!   release. A node that does not know it is not admitted.
-//! - **G19** While a member holds the cluster version, only an operator raises it.
-//! - **G20** A pledge ends with the next decision, and a member that has pledged brings one about. So the way back is open
-//!   again after an attempt that has failed.
+//! - **G18** Every member's release supports the cluster version. The version rises only after each member has
+//!   *pledged*, durably, to run no earlier release. A node whose release does not support it is not admitted.
+//! - **G19** While a member puts the upgrade on hold, only an operator can raise the cluster version.
+//! - **G20** A pledge ends with the next decision, and a member that has pledged makes sure that there is one. So after
+//!   a failed attempt to raise the version, members can be downgraded again.
 //!
-//! [`catalogue`] decides on bucket properties and access tokens:
+//! [`catalogue`] decides on bucket properties and access tokens in a second chain, whose values are called *editions*:
 //!
-//! - **G21** An edit is applied at most once, to the latest decided entries. It is acknowledged only after a majority of
-//!   the voters has it.
+//! - **G21** An edit is applied at most once, to the latest decided entries. It is acknowledged only after a majority
+//!   of the voters has it.
 //! - **G22** A node has all entries of the edition that it knows. So a majority has everything that was decided.
-//! - **G23** The voters of the catalogue follow those of the topology, also through a recovery, which ends only then.
-//!   The catalogue also recovers, with the agreement of all members, if most of its voters lack votes (G14).
+//! - **G23** The catalogue's voters follow the topology's voters. This also holds for a recovery, which is complete
+//!   only once the catalogue has followed. If most of the catalogue's voters lack votes (G14), the catalogue recovers
+//!   too, with the agreement of all members.
 //! - **G24** The catalogue replaces the registries only after it has the entries of every member.
-//! - **G25** If most voters get old disks and no member tells them, the chain branches. All members end with the entries of one
-//!   branch, and with the generations and revocations of both (`node/server/src/catalogue/amendments.rs`).
-//!   No generation stands for two modes.
-//! - **G26** The topology can branch in the same way, and the higher epoch wins. A member that has joined only in the other
-//!   branch hands its rows to all their replicas before it begins anew (`node/server/src/membership/leave.rs`). The old disks are refilled only
-//!   after the next decision, which leaves one topology.
-//! - **G27** A node that joins serves only once it has the catalogue of a member, however long that takes. Until then it tells its
-//!   empty one to no other node.
+//! - **G25** If most voters are restored from old disks and no member tells them so, the chain branches. All members
+//!   end up with the entries of one branch, and with the bucket generations and token revocations of both
+//!   (`node/server/src/catalogue/amendments.rs`). One generation never stands for two modes of a bucket.
+//! - **G26** The topology can branch in the same way, and the higher epoch wins. A member that has joined only in the
+//!   losing branch hands its rows to all their replicas before it starts afresh
+//!   (`node/server/src/membership/leave.rs`). The old disks are refilled only after the next decision, which leaves a
+//!   single topology.
+//! - **G27** A node that joins serves requests only once it has a member's catalogue, however long that takes. Until
+//!   then it sends its own empty catalogue to no other node.
 //!
-//! [`health`] judges this node and its peers:
+//! [`health`] evaluates this node and its peers:
 //!
-//! - **G28** One function decides whether this node can write. If it cannot for five seconds, the verdict has a finding with the cause.
-//! - **G29** A path that loses large packets counts as cut, in both directions, until large packets pass again.
-//!
-//! # Code map
-//! - `src/bootstrap.rs` forms a cluster, and `src/bootstrap/join.rs` joins an existing one.
-//! - `src/gossip.rs` reports which members are up, suspect or down.
-//! - `src/health.rs` reports which nodes have stalled, and whether this one can write.
-//! - `src/consensus/decisions.rs` decides each topology from the members' reports
-//!   (`src/consensus/decisions/reports.rs`).
-//! - `src/consensus/catalogue.rs` decides each edit of a bucket or an access token.
+//! - **G28** One function decides whether this node can write. If the node cannot write for five seconds, the health
+//!   verdict includes a finding that names the cause.
+//! - **G29** A network path that loses large packets counts as cut, in both directions, until large packets pass again.
 
 pub mod bootstrap;
 mod consensus;
