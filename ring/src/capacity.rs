@@ -1,6 +1,11 @@
-//! Where new nodes help. Zones limit how replicas are shared (R2, R3), so a node in one zone may take nothing from another.
+//! Predicts where new nodes would help. The health checks use it to advise operators, and pods use it for autoscaling.
 //!
-//! All functions are about one region, or a cluster without regions. `replicas` is the number of replicas that a key has there.
+//! A partition's replicas are spread over the zones whatever their sizes (R2, R3). With N = 3 and three zones, each
+//! zone stores every key once. The members of a small zone then store more than the others, and a new node in another
+//! zone takes nothing from them.
+//!
+//! All functions are about one region, or a cluster without regions. `replicas` is the number of replicas that a key
+//! has there.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +13,10 @@ use crate::ids::{NodeId, ReplicationFactor};
 use crate::layout::Member;
 use crate::share::{ROUNDING_TOLERANCE, ZoneRules, shares};
 
-/// Zones are uneven if a member stores more than this multiple of its fair share. Large zones may thus differ by a node.
+/// Zones are uneven if a member stores more than this multiple of its fair share. The margin lets large zones differ by
+/// a node.
 const OVERLOAD_MAX: f64 = 1.15;
+
 /// The number of new nodes that are suggested at a time.
 const ADDITIONS_MAX: usize = 12;
 
@@ -24,65 +31,95 @@ pub struct Overload {
     pub fair_share: f64,
 }
 
-/// An overloaded member, of the lightest zone that has one. `None` if the zones are even enough.
+/// Finds an overloaded member, in the zone with the least total weight that has one. `None` if the zones are even
+/// enough.
 pub fn overload(members: &[Member], replicas: usize) -> Option<Overload> {
-    let weights = zone_weights(members);
+    let shares = key_shares(members, replicas);
+
+    // If all members were in one zone, only their weights would count.
     let in_one_zone = Vec::from_iter(members.iter().map(|member| Member { zone: String::new(), ..*member }));
-    let both = key_shares(members, replicas).into_iter().zip(key_shares(&in_one_zone, replicas));
-    members
-        .iter()
-        .zip(both)
-        .map(|(member, (share, fair_share))| Overload { member: member.clone(), share, fair_share })
-        .filter(|overload| overload.share > OVERLOAD_MAX * overload.fair_share)
-        .min_by_key(|overload| weights[overload.member.zone.as_str()])
+    let fair_shares = key_shares(&in_one_zone, replicas);
+
+    let weights = zone_weights(members);
+    let overloaded = (0..members.len()).filter(|&index| shares[index] > OVERLOAD_MAX * fair_shares[index]);
+    let index = overloaded.min_by_key(|&index| weights[members[index].zone.as_str()])?;
+
+    Some(Overload { member: members[index].clone(), share: shares[index], fair_share: fair_shares[index] })
 }
 
-/// The new nodes that make the zones even, or the first twelve of them: their number for each zone and weight.
+/// Suggests the new nodes that make the zones even, or the first twelve of them. Returns how many nodes to add for each
+/// pair of zone and weight.
 pub fn additions(members: &[Member], replicas: usize) -> BTreeMap<(String, u32), usize> {
     let mut members = members.to_vec();
     let mut added = BTreeMap::new();
+
     for _ in 0..ADDITIONS_MAX {
         let Some(Overload { member, .. }) = overload(&members, replicas) else { break };
-        // A heavier node would only make the other zones too small.
-        let weight = missing_weight(&members, &member.zone).map_or(member.weight, |it| it.min(member.weight));
+
+        // The new node is like the overloaded one, but no heavier than what its zone lacks. A heavier node would only
+        // make the other zones too small.
+        let weight = match missing_weight(&members, &member.zone) {
+            Some(missing) => missing.min(member.weight),
+            None => member.weight,
+        };
+
         *added.entry((member.zone.clone(), weight)).or_default() += 1;
         members.push(Member { weight, ..member });
     }
     added
 }
 
-/// How many nodes of its own zone and weight must join before the member with this index stores less. The first ones may only
-/// take replicas from other zones, or add those that a small cluster lacks.
+/// How many nodes with the same zone and weight must join before `members[index]` stores less.
+///
+/// One is not always enough. The first new nodes may only take replicas from other zones, or add the replicas that a
+/// cluster with fewer than N members lacks.
 pub fn nodes_to_relieve(members: &[Member], index: usize, replicas: usize) -> usize {
-    let before = key_shares(members, replicas)[index];
-    let relieves = |count: &usize| {
-        let grown = [members, &vec![members[index].clone(); *count]].concat();
-        key_shares(&grown, replicas)[index] < before - ROUNDING_TOLERANCE
-    };
-    (1..=ReplicationFactor::MAX.into()).find(relieves).unwrap_or(1)
+    let share_before = key_shares(members, replicas)[index];
+
+    let mut grown = members.to_vec();
+    for added in 1..=usize::from(ReplicationFactor::MAX) {
+        grown.push(members[index].clone());
+        if key_shares(&grown, replicas)[index] < share_before - ROUNDING_TOLERANCE {
+            return added;
+        }
+    }
+    1
 }
 
-/// Whether a new node can fail to relieve the busiest one, if equal nodes are added to these zones in turn. A new node in
-/// every zone always does.
+/// Whether all zones should get a new node at the same time. They should if equal nodes are added to the zones in turn,
+/// and a single one can fail to relieve the busiest member. A new node in every zone always relieves it.
 pub fn must_grow_together(zones: usize, replicas: usize) -> bool {
+    let busiest = |nodes: usize| largest_key_share(nodes, zones, replicas);
+    let next_node_is_useless = |nodes: usize| busiest(nodes + 1) > busiest(nodes) - ROUNDING_TOLERANCE;
+
+    // Small zones differ the most. So it is enough to start with the smallest cluster, and add one node to each zone.
+    (replicas..replicas + zones).any(next_node_is_useless)
+}
+
+/// The fraction of all keys that the busiest node stores, if equal nodes are assigned to the zones in turn.
+fn largest_key_share(nodes: usize, zones: usize, replicas: usize) -> f64 {
     let member = |node: usize| Member { id: NodeId(node as u128), zone: (node % zones).to_string(), weight: 1 };
-    let busiest = |nodes| key_shares(&Vec::from_iter((0..nodes).map(member)), replicas).into_iter().fold(0.0, f64::max);
-    // The smaller the zones, the more they differ. So the first round shows it.
-    (replicas..replicas + zones).any(|nodes| busiest(nodes + 1) > busiest(nodes) - ROUNDING_TOLERANCE)
+    let members = Vec::from_iter((0..nodes).map(member));
+    key_shares(&members, replicas).into_iter().fold(0.0, f64::max)
 }
 
 /// The fraction of all keys that each member stores.
 fn key_shares(members: &[Member], replicas: usize) -> Vec<f64> {
     let rules = ZoneRules::new(members, replicas.min(members.len()));
+
+    // Shares count partitions, so with a single partition they are fractions of the whole.
     shares(members, &rules, 1).iter().map(|share| share.exact).collect()
 }
 
-/// How much lighter a zone is than the heaviest one, if at all.
+/// How much lighter a zone is than the heaviest one. `None` if no zone is heavier.
 fn missing_weight(members: &[Member], zone: &str) -> Option<u32> {
     let weights = zone_weights(members);
-    Some(weights.values().max()? - weights.get(zone)?).filter(|missing| *missing > 0)
+    let heaviest = weights.values().max()?;
+    let missing = heaviest - weights.get(zone)?;
+    (missing > 0).then_some(missing)
 }
 
+/// The total weight of each zone's members.
 fn zone_weights(members: &[Member]) -> BTreeMap<&str, u32> {
     let mut weights = BTreeMap::new();
     for member in members {

@@ -1,4 +1,8 @@
 //! The cluster version: which formats and features the members may use (docs/guides/upgrading.md).
+//!
+//! During a rolling upgrade, members run different releases, and a new one must not send or store anything that an old
+//! one cannot read. So each new format or feature has a constant here, with the first version that allows it. Several
+//! constants share a number if they came with the same release. The topology holds the version that is in force.
 
 use std::fmt;
 
@@ -9,14 +13,15 @@ use crate::ReplicationFactor;
 /// The formats and features that every member of a cluster knows. The voters raise it.
 ///
 /// Code that sends or stores something that the previous release cannot read adds a constant here with the number of
-/// [`HIGHEST`](Self::HIGHEST), and writes the new form only if `view.cluster_version() >= ClusterVersion::THAT`. It always
-/// reads both forms, because the members learn of the decision at different times.
+/// [`HIGHEST`](Self::HIGHEST), and writes the new form only if `view.cluster_version() >= ClusterVersion::THAT`. It
+/// always reads both forms, because the members learn of the decision at different times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClusterVersion(pub u8);
 
 impl ClusterVersion {
     /// Release 0.1.0. Its messages and files name no version, so this is the default.
     pub const FIRST: Self = Self(6);
+
     /// Release 0.2.0: topologies have a version, and the event history has upgrades.
     pub const UPGRADES: Self = Self(7);
     /// Release 0.2.0: the voters decide on bucket properties and tokens, and objects have generations.
@@ -31,9 +36,10 @@ impl ClusterVersion {
     pub const BACKUP_SCOPE: Self = Self(7);
     /// Release 0.2.0: the storage engine keeps large values apart from their keys.
     pub const VALUE_TABLES: Self = Self(7);
-    /// Release 0.3.0: the formats that keep repeated writes, TTLs and documents exact.
+
+    /// Release 0.3.0: the formats that keep retried writes, TTLs and documents exact.
     pub const EXACT_WRITES: Self = Self(8);
-    /// Release 0.3.0: registers take additions with bounds, and JSON Patches.
+    /// Release 0.3.0: registers accept increments with bounds, and JSON Patches.
     pub const GUARDED_EDITS: Self = Self(8);
     /// Release 0.3.0: a topology remembers the members that have gone.
     pub const FORMER_MEMBERS: Self = Self(8);
@@ -41,29 +47,42 @@ impl ClusterVersion {
     pub const CONFIRMED_TIME: Self = Self(8);
     /// Release 0.3.0: the catalogue remembers the tokens that were revoked or replaced.
     pub const ENDED_TOKENS: Self = Self(8);
-    /// Release 0.3.0: members have regions, and a topology has their places.
+    /// Release 0.3.0: members have regions, and a topology has their replica slots.
     pub const REGIONS: Self = Self(8);
+
     /// Release 0.4.0: the entries of an array in an index name their neighbours, and expired documents have no entries.
     pub const LEAN_INDEXES: Self = Self(9);
     /// Release 0.4.0: an index can have options, and begin with the group of a key.
     pub const INDEX_OPTIONS: Self = Self(9);
-    /// Release 0.4.0: replacements and backups go on without a region that is away.
+    /// Release 0.4.0: replacements and backups continue while a region is unreachable.
     pub const ABSENT_REGIONS: Self = Self(9);
-    /// Release 0.4.0: a topology remembers the recoveries that gave up most copies of a partition.
+    /// Release 0.4.0: a topology remembers the recoveries that gave up a majority of a partition's replicas.
     pub const LOSSES: Self = Self(9);
-    /// Release 0.4.0: a row that moves keeps its place among the kept changes.
+    /// Release 0.4.0: a row that moves keeps its position in the change feed.
     pub const ORIGINS: Self = Self(9);
-    /// Release 0.4.0: a watch can go on between the changes of one stamp, and from the field `resume` of an event.
+    /// Release 0.4.0: a watch can resume between two changes with the same stamp, and from the field `resume` of an
+    /// event.
     pub const EXACT_PLACES: Self = Self(9);
     /// Release 0.4.0: hashes that decide whether a write changes anything have 64 bits.
     pub const LONG_HASHES: Self = Self(9);
-    /// Release 0.4.0: receipts name the places of lines in their batch, and one write can store several versions.
+    /// Release 0.4.0: receipts name the positions of lines in their batch, and one write can store several versions.
     pub const EXACT_BATCHES: Self = Self(9);
     /// Release 0.4.0: a store notes on disk up to when it has removed receipts with their rows.
     pub const REMOVED_RECEIPTS: Self = Self(9);
-    /// Release 0.4.0: replicas confirm a version of a register without getting it again, and show how quick their disks are. A
-    /// forwarded request on a register says when it began.
+    /// Release 0.4.0: replicas confirm a version of a register without getting it again, and show how quick their
+    /// disks are. A forwarded request on a register says when it began.
     pub const CONFIRMATIONS: Self = Self(9);
+    /// Release 0.4.0: a JSON Patch can compute numbers, a condition can test fields, and a renewal can remove a TTL.
+    pub const RICH_UPDATES: Self = Self(9);
+    /// Release 0.4.0: a key can have nine replicas, and the regions nine replica slots.
+    pub const NINE_COPIES: Self = Self(9);
+    /// Release 0.4.0: the catalogue has the default N, R and W, and a resize can change that N.
+    pub const CHANGING_DEFAULTS: Self = Self(9);
+    /// Release 0.4.0: registers can have the intents of transactions.
+    pub const TRANSACTIONS: Self = Self(9);
+    /// Release 0.4.0: buckets can have [groups](crate::KeyGroup). Earlier releases treat their rows as damaged.
+    pub const GROUPS: Self = Self(9);
+
     /// Release 0.5.0: a leader can ask replicas with full disks to store a version in their reserve.
     pub const RESERVE_WRITES: Self = Self(10);
     /// Release 0.5.0: a node that keeps stalling is asked to step down.
@@ -78,28 +97,21 @@ impl ClusterVersion {
     pub const SINGLE_KEY_TOKENS: Self = Self(10);
     /// Release 0.5.0: members tell each other on which machine they run.
     pub const MACHINES: Self = Self(10);
-    /// Release 0.5.0: the answer to a write says whether it is replayed.
+    /// Release 0.5.0: the response to a write says whether it is replayed.
     pub const REPLAYED_ANSWERS: Self = Self(10);
     /// Release 0.5.0: a merge can name the row on which its write was built.
     pub const MERGE_BASES: Self = Self(10);
     /// Release 0.5.0: the event history has deletes of many keys.
     pub const DELETE_EVENTS: Self = Self(10);
-    /// Release 0.5.0: a transaction that writes validates its checks by reading, and any of its written keys can recognise a retry.
+    /// Release 0.5.0: a transaction that writes validates its checks by reading, and any of its written keys can
+    /// recognise a retry.
     pub const OPTIMISTIC_CHECKS: Self = Self(10);
     /// Release 0.5.0: a version can be marked as written by a conditional restore.
     pub const RESTORED_VERSIONS: Self = Self(10);
     /// Release 0.5.0: members tell each other whether the last backup is consistent.
     pub const BACKUP_CONSISTENCY: Self = Self(10);
-    /// Release 0.4.0: a JSON Patch can compute numbers, a condition can test fields, and a renewal can remove a TTL.
-    pub const RICH_UPDATES: Self = Self(9);
-    /// Release 0.4.0: a key can have nine replicas, and the regions nine places.
-    pub const NINE_COPIES: Self = Self(9);
-    /// Release 0.4.0: the catalogue has the default N, R and W, and a resize can change that N.
-    pub const CHANGING_DEFAULTS: Self = Self(9);
-    /// Release 0.4.0: registers can have the intents of transactions.
-    pub const TRANSACTIONS: Self = Self(9);
-    /// Release 0.4.0: buckets can have [groups](crate::KeyGroup). Earlier releases take their rows for damaged.
-    pub const GROUPS: Self = Self(9);
+
+    // The constants with the number 11 belong to release 0.6.0.
     /// Members report their problems as values instead of sentences.
     pub const PROBLEMS: Self = Self(11);
     /// A member that is asked for its copy of a key sends only the size of one that is too large.
@@ -110,7 +122,7 @@ impl ClusterVersion {
     pub const FULL_PACKETS: Self = Self(11);
     /// A batch of forwarded writes can be answered in parts.
     pub const PARTIAL_ANSWERS: Self = Self(11);
-    /// Batches and their answers say whether the disk of their sender is stuck.
+    /// Batches and their responses say whether the disk of their sender is stuck.
     pub const STUCK_DISKS: Self = Self(11);
     /// The page of a query names the keys that have left its part of the index.
     pub const DEPARTURES: Self = Self(11);
@@ -138,7 +150,7 @@ impl ClusterVersion {
     /// The highest version that this release knows. All new formats and messages of release 0.6.0 share it.
     pub const HIGHEST: Self = Self(11);
 
-    /// Whether messages and files leave this version out.
+    /// Whether this is the default, [`FIRST`](Self::FIRST), which messages and files leave out.
     pub fn is_first(&self) -> bool {
         *self == Self::FIRST
     }
@@ -149,6 +161,7 @@ impl ClusterVersion {
     }
 
     /// The format of a data directory in which this version may be used. Earlier releases refuse such a directory.
+    /// [`FIRST`](Self::FIRST) has format 1, and each later version adds one.
     pub const fn directory_format(self) -> u32 {
         1 + self.0.saturating_sub(Self::FIRST.0) as u32
     }
@@ -166,23 +179,27 @@ impl fmt::Display for ClusterVersion {
     }
 }
 
-/// Serialises a value that is a field in JSON, and takes no byte in a binary format. That has no room for a further
-/// field, so a message between nodes carries such values at its end.
+/// For `#[serde(with)]`: a field that appears in JSON, but takes no bytes in a binary format.
+///
+/// A binary format has no room for a further field that earlier releases do not expect. So a message between nodes
+/// carries such values separately, at its end.
 pub mod only_in_json {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    /// Writes the value, or nothing.
+    /// Writes the value in JSON, and nothing in a binary format.
     pub fn serialize<S: Serializer>(value: &impl Serialize, serializer: S) -> Result<S::Ok, S::Error> {
         if serializer.is_human_readable() { value.serialize(serializer) } else { serializer.serialize_unit() }
     }
 
-    /// Reads the value, or nothing.
+    /// Reads the value from JSON. In a binary format, reads nothing and returns the default.
     pub fn deserialize<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
         deserializer: D,
     ) -> Result<T, D::Error> {
-        match deserializer.is_human_readable() {
-            true => T::deserialize(deserializer),
-            false => <()>::deserialize(deserializer).map(|()| T::default()),
+        if deserializer.is_human_readable() {
+            return T::deserialize(deserializer);
         }
+
+        <()>::deserialize(deserializer)?;
+        Ok(T::default())
     }
 }

@@ -1,4 +1,7 @@
-//! Identifiers and counts: nodes, tokens, partitions, N and epochs.
+//! The identifiers and counts that all crates share: node ids, tokens, partitions, N and epochs.
+//!
+//! A key hashes to a [`Token`], and the token's leading bits are its [`PartitionId`]. Q stands for the number of
+//! partitions. The counts check their range when they are created or deserialised, so other code need not.
 
 use std::fmt;
 use std::str::FromStr;
@@ -34,9 +37,9 @@ impl FromStr for NodeId {
     type Err = NodeIdError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let hex = text.len() == 32 && text.bytes().all(|b| b.is_ascii_hexdigit());
+        let is_32_hex_digits = text.len() == 32 && text.bytes().all(|b| b.is_ascii_hexdigit());
         match u128::from_str_radix(text, 16) {
-            Ok(id) if hex => Ok(Self(id)),
+            Ok(id) if is_32_hex_digits => Ok(Self(id)),
             _ => Err(NodeIdError(text.into())),
         }
     }
@@ -60,18 +63,27 @@ impl<'de> Deserialize<'de> for NodeId {
 pub struct Token(pub u64);
 
 impl Token {
-    /// The bits that select the partition, for every Q.
-    const PLACING_BITS: u64 = !(u64::MAX >> PartitionCount::MAX.trailing_zeros());
+    /// The upper 14 bits, which are enough to select the partition for every Q.
+    const PARTITION_BITS: u64 = !(u64::MAX >> PartitionCount::MAX.trailing_zeros());
 
-    /// The token of a key in a bucket. If the key has a [group](KeyGroup), the upper 14 bits come from the hash of that. The
-    /// others keep the keys of the group apart in locks, Merkle leaves and the pages of backups.
+    /// The token of a key in a bucket.
+    ///
+    /// If the key has a [group](KeyGroup), the upper 14 bits come from the hash of the group's name, so all keys of the
+    /// group are in one partition. The other bits still come from the whole key. They keep the group's keys apart in
+    /// locks, Merkle leaves and the pages of backups.
     pub fn of(bucket: &[u8], key: &[u8]) -> Self {
-        let own = Self::hash(bucket, key);
+        let key_hash = Self::hash(bucket, key);
         if !bucket.ends_with(KeyGroup::SUFFIX.as_bytes()) {
-            return own;
+            return key_hash;
         }
-        let Some(end) = key.iter().position(|&byte| char::from(byte) == KeyGroup::SEPARATOR) else { return own };
-        Self(Self::hash(bucket, &key[..end]).0 & Self::PLACING_BITS | own.0 & !Self::PLACING_BITS)
+
+        // A key without a slash is the name of its own group.
+        let Some(group_end) = key.iter().position(|&byte| char::from(byte) == KeyGroup::SEPARATOR) else {
+            return key_hash;
+        };
+
+        let group_hash = Self::hash(bucket, &key[..group_end]);
+        Self((group_hash.0 & Self::PARTITION_BITS) | (key_hash.0 & !Self::PARTITION_BITS))
     }
 
     fn hash(bucket: &[u8], key: &[u8]) -> Self {
@@ -117,16 +129,19 @@ impl PartitionCount {
 
     /// The partition of a token: its leading log2 Q bits.
     pub fn partition_of(self, token: Token) -> PartitionId {
-        let bits = self.0.trailing_zeros();
-        PartitionId(token.0.checked_shr(64 - bits).unwrap_or(0) as u16)
+        let partition_bits = self.0.trailing_zeros();
+
+        // With Q = 1, the shift would be by all 64 bits, and the only partition is 0.
+        let partition = token.0.checked_shr(u64::BITS - partition_bits).unwrap_or(0);
+        PartitionId(partition as u16)
     }
 
     /// The first and the last token of a partition, both inclusive.
     pub fn tokens(self, partition: PartitionId) -> (Token, Token) {
-        let width_less_one = u64::MAX >> self.0.trailing_zeros();
-        let bits = self.0.trailing_zeros();
-        let first = u64::from(partition.0).checked_shl(64 - bits).unwrap_or(0);
-        (Token(first), Token(first | width_less_one))
+        let partition_bits = self.0.trailing_zeros();
+        let first = u64::from(partition.0).checked_shl(u64::BITS - partition_bits).unwrap_or(0);
+        let last = first | (u64::MAX >> partition_bits);
+        (Token(first), Token(last))
     }
 }
 
@@ -187,8 +202,9 @@ impl From<ReplicationFactor> for u8 {
 
 /// The number of a topology or a layout. A higher number replaces a lower one.
 ///
-/// The upper 16 bits of a topology's epoch count recoveries. The lower 48 bits are its version, which each decision
-/// raises by one. A cluster is founded with recovery 0 and version 1, so its first epoch is 1.
+/// The lower 48 bits of a topology's epoch are its *version*, which each decision of the voters raises by one. The
+/// upper 16 bits count *recoveries*, in which a cluster continues without a decision of its voters, for example because
+/// most of them are lost. A cluster is bootstrapped with recovery 0 and version 1, so its first epoch is 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Epoch(pub u64);
 
@@ -196,14 +212,17 @@ impl Epoch {
     const VERSION_BITS: u32 = 48;
     const VERSION_MAX: u64 = (1 << Self::VERSION_BITS) - 1;
 
-    /// The epoch of an operation without a plan, which every replica accepts: a hint that is delivered, a repair, a
-    /// copy. No topology gets this far.
+    /// An epoch that every replica accepts, because no topology gets this far. A client request carries the epoch with
+    /// which its replicas were chosen. Hint deliveries, repairs and copies of partitions carry this one instead.
     pub const ANY: Self = Self(u64::MAX);
 
     /// Returns `None` unless the version is 1 to 2^48 − 1.
     pub fn new(recovery: u16, version: u64) -> Option<Self> {
-        let valid = (1..=Self::VERSION_MAX).contains(&version);
-        valid.then_some(Self(u64::from(recovery) << Self::VERSION_BITS | version))
+        if !(1..=Self::VERSION_MAX).contains(&version) {
+            return None;
+        }
+
+        Some(Self((u64::from(recovery) << Self::VERSION_BITS) | version))
     }
 
     /// The number of recoveries before this topology.
@@ -226,8 +245,9 @@ impl Epoch {
         Self(self.0.saturating_add(1))
     }
 
-    /// The epoch after a recovery. It is above that of every decision without one.
+    /// The epoch after a recovery. It is above every epoch that the voters can reach without a recovery.
     pub fn next_recovery(self) -> Option<Self> {
-        Self::new(self.recovery().checked_add(1)?, self.version() + 1)
+        let recovery = self.recovery().checked_add(1)?;
+        Self::new(recovery, self.version() + 1)
     }
 }

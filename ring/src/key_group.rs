@@ -1,5 +1,7 @@
-//! Groups: keys that share a partition, so that a listing among them asks only its replicas
-//! (docs/decisions/0100-groups.md).
+//! Finds the group of a key in a grouped bucket (docs/decisions/0100-groups.md).
+//!
+//! [`Token::of`] puts all keys of a group into the same partition. A listing within one group therefore asks only the
+//! replicas of that partition, instead of the whole cluster.
 
 use crate::ids::{PartitionCount, PartitionId, Token};
 
@@ -12,9 +14,10 @@ pub struct KeyGroup<'a> {
 }
 
 impl<'a> KeyGroup<'a> {
-    /// The end of the name of a grouped bucket. The name decides, so that no node needs the catalogue to find a key.
+    /// A bucket is grouped if its name ends with this suffix. Because the name alone decides, no node needs the
+    /// catalogue to find a key.
     pub const SUFFIX: &'static str = "~grouped";
-    /// Ends the group in a key.
+    /// Separates the group's name from the rest of a key.
     pub const SEPARATOR: char = '/';
 
     /// Whether the keys of this bucket have groups.
@@ -24,13 +27,21 @@ impl<'a> KeyGroup<'a> {
 
     /// The group of a key. `None` if the bucket has no groups.
     pub fn of_key(bucket: &'a str, key: &'a str) -> Option<Self> {
-        let name = || key.split_once(Self::SEPARATOR).map_or(key, |(name, _)| name);
-        Self::applies_to(bucket).then(|| Self { bucket, name: name() })
+        if !Self::applies_to(bucket) {
+            return None;
+        }
+
+        let name = key.split_once(Self::SEPARATOR).map_or(key, |(name, _)| name);
+        Some(Self { bucket, name })
     }
 
-    /// The group of all keys with this prefix, if they have the same one.
+    /// The group of all keys with this prefix. `None` if the bucket has no groups, or if the keys can be in several.
     pub fn of_prefix(bucket: &'a str, prefix: &'a str) -> Option<Self> {
-        Self::of_key(bucket, prefix).filter(|group| group.name.len() < prefix.len())
+        let group = Self::of_key(bucket, prefix)?;
+
+        // Without its slash, the prefix `room4` would also match the keys of the group `room42`.
+        let includes_separator = group.name.len() < prefix.len();
+        includes_separator.then_some(group)
     }
 
     /// The name, without the slash.
@@ -43,7 +54,7 @@ impl<'a> KeyGroup<'a> {
         Token::of(self.bucket.as_bytes(), self.name.as_bytes())
     }
 
-    /// The partition of all its keys.
+    /// The partition of all the group's keys, in a ring with this number of partitions.
     pub fn partition(self, of: PartitionCount) -> PartitionId {
         of.partition_of(self.token())
     }

@@ -1,11 +1,16 @@
-//! A set of partitions.
+//! A set of partitions, stored as a bitmap. It selects the part of the ring that an operation covers, so that a scan
+//! can cheaply test each key against it.
 
 use crate::ids::{PartitionCount, PartitionId, Token};
 use crate::key_group::KeyGroup;
 
+/// The number of partitions that one word of the bitmap covers.
+const WORD_BITS: u16 = 64;
+
 /// A set of partitions, with one bit for each of the Q partitions. Looking up a token takes a few nanoseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionSet {
+    /// Q, the number of partitions in the ring.
     of: PartitionCount,
     words: Vec<u64>,
 }
@@ -13,20 +18,24 @@ pub struct PartitionSet {
 impl PartitionSet {
     /// Creates an empty set.
     pub fn empty(of: PartitionCount) -> Self {
-        Self { of, words: vec![0; usize::from(of.get()).div_ceil(64)] }
+        Self { of, words: vec![0; word_count(of)] }
     }
 
-    /// The partitions that can have keys of a group. Without a group, all.
+    /// The partition that has the keys of a group, or all partitions if `group` is `None`.
     pub fn of_group(of: PartitionCount, group: Option<KeyGroup<'_>>) -> Self {
         let mut set = Self::empty(of);
         match group {
             Some(group) => set.insert(group.partition(of)),
-            None => of.all().for_each(|partition| set.insert(partition)),
+            None => {
+                for partition in of.all() {
+                    set.insert(partition);
+                }
+            }
         }
         set
     }
 
-    /// Q, the number of partitions.
+    /// Q, the number of partitions in the ring.
     pub fn of(&self) -> PartitionCount {
         self.of
     }
@@ -34,20 +43,20 @@ impl PartitionSet {
     /// Adds a partition. A partition beyond Q is ignored.
     pub fn insert(&mut self, partition: PartitionId) {
         if partition.0 < self.of.get() {
-            self.words[usize::from(partition.0) / 64] |= bit(partition);
+            self.words[word_index(partition)] |= bit(partition);
         }
     }
 
     /// Removes a partition.
     pub fn remove(&mut self, partition: PartitionId) {
         if partition.0 < self.of.get() {
-            self.words[usize::from(partition.0) / 64] &= !bit(partition);
+            self.words[word_index(partition)] &= !bit(partition);
         }
     }
 
     /// Whether the partition is in the set.
     pub fn contains(&self, partition: PartitionId) -> bool {
-        self.words.get(usize::from(partition.0) / 64).is_some_and(|word| word & bit(partition) != 0)
+        self.words.get(word_index(partition)).is_some_and(|word| word & bit(partition) != 0)
     }
 
     /// Whether the token's partition is in the set.
@@ -67,8 +76,8 @@ impl PartitionSet {
 
     /// The partitions in the set, in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = PartitionId> + '_ {
-        let used = self.words.iter().zip(0_u16..).filter(|(word, _)| **word != 0);
-        let candidates = used.flat_map(|(_, place)| 64 * place..64 * (place + 1));
+        let non_empty_words = self.words.iter().zip(0_u16..).filter(|(word, _)| **word != 0);
+        let candidates = non_empty_words.flat_map(|(_, index)| WORD_BITS * index..WORD_BITS * (index + 1));
         candidates.map(PartitionId).filter(|partition| self.contains(*partition))
     }
 
@@ -79,14 +88,31 @@ impl PartitionSet {
 
     /// Creates a set from its bits. Returns `None` if the number of words does not fit Q, or if a bit beyond Q is set.
     pub fn from_words(of: PartitionCount, words: Vec<u64>) -> Option<Self> {
-        let beyond = u64::MAX.checked_shl(of.get().into()).unwrap_or(0);
-        let fits = words.len() == usize::from(of.get()).div_ceil(64) && words.first()? & beyond == 0;
-        fits.then_some(Self { of, words })
+        if words.len() != word_count(of) {
+            return None;
+        }
+
+        // Q is a power of two, so there are unused bits only if Q is below 64, and they are all in the first word.
+        let unused_bits = u64::MAX.checked_shl(of.get().into()).unwrap_or(0);
+        if words.first()? & unused_bits != 0 {
+            return None;
+        }
+
+        Some(Self { of, words })
     }
 }
 
+fn word_count(partitions: PartitionCount) -> usize {
+    usize::from(partitions.get().div_ceil(WORD_BITS))
+}
+
+fn word_index(partition: PartitionId) -> usize {
+    usize::from(partition.0 / WORD_BITS)
+}
+
+/// The partition's bit within its word.
 fn bit(partition: PartitionId) -> u64 {
-    1 << (partition.0 % 64)
+    1 << (partition.0 % WORD_BITS)
 }
 
 #[cfg(test)]

@@ -1,4 +1,10 @@
-//! The membership as the coordinator sees it: an immutable view that is replaced as a whole.
+//! A node's view of the cluster: the topology, and what the node believes about the health of each member.
+//!
+//! The coordinator knows the membership only through a [`View`]. A view is immutable. When the topology or a member's
+//! health changes, the server replaces the view as a whole.
+//!
+//! While a partition moves, it has two sets of replicas, the old and the new one. Reads use one set, and writes need
+//! both. [`View::placement`] returns these sets, and the methods after it answer common questions about them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,31 +28,32 @@ pub enum Liveness {
     Down,
 }
 
-/// Whether a node keeps up with the others. Unlike [`Liveness`], this changes within milliseconds, and decides only in which order
-/// requests ask the nodes.
+/// Whether a node keeps up with the others. Unlike [`Liveness`], this changes within milliseconds, and decides only
+/// in which order requests ask the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Responsiveness {
     /// The node keeps up.
     Prompt,
     /// The node has stalled within the last seconds, and may do so again.
     Recovering,
-    /// The node answers nothing while others do, or keeps pausing. This node itself also counts as stalled if its disk is full, or far
-    /// slower than those of its peers.
+    /// The node does not respond while others do, or keeps pausing. The local node also counts as stalled if its disk
+    /// is full, or far slower than the disks of its peers.
     Stalled,
 }
 
 /// What a node has measured of itself and of the peers in its data centre.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Measurements {
-    /// How long a request waits before it turns away from a stalled node. `None` before the first measurement.
+    /// How long a request waits for a stalled node before it uses another. `None` before the first measurement.
     pub failover_delay: Option<Duration>,
     /// The nodes that are not [prompt](Responsiveness::Prompt).
     pub lagging: BTreeMap<NodeId, Responsiveness>,
-    /// The nodes whose disks are full. A node asks its peers only while its own disk is.
+    /// The nodes whose disks are full. A node asks its peers about their disks only while its own disk is full.
     pub full: Vec<NodeId>,
     /// The peers, near or far, that do not even answer reads. A peer whose disk is slow is not among them.
     pub silent: Vec<NodeId>,
-    /// The nodes that get no write done in time, so that even a slow one is the better choice. This node may be among them.
+    /// The nodes that complete no write in time, so that even a slow node is a better choice. The local node may be
+    /// among them.
     pub stuck: Vec<NodeId>,
 }
 
@@ -61,7 +68,7 @@ pub struct View {
     measurements: Measurements,
 }
 
-/// The measured round trip to each member that is far away. Empty within a data centre.
+/// The measured round trip to each member that is far away. Empty if the whole cluster is in one data centre.
 pub type Distances = BTreeMap<NodeId, Duration>;
 
 /// A list of nodes. It does not allocate for up to seven nodes.
@@ -70,8 +77,9 @@ pub type NodeList = SmallVec<NodeId, 7>;
 impl View {
     /// Creates a view. `liveness` is asked about every member except `this`, which is always up.
     pub fn new(this: NodeId, topology: Arc<Topology>, liveness: impl Fn(NodeId) -> Liveness) -> Self {
-        let liveness =
-            topology.members().iter().map(|m| if m.id == this { Liveness::Up } else { liveness(m.id) }).collect();
+        let liveness_of = |node: NodeId| if node == this { Liveness::Up } else { liveness(node) };
+        let liveness = topology.members().iter().map(|member| liveness_of(member.id)).collect();
+
         Self { this, topology, liveness, distances: Distances::new(), measurements: Measurements::default() }
     }
 
@@ -87,7 +95,7 @@ impl View {
         Self { measurements, ..self }
     }
 
-    /// See [`Measurements::failover_delay`].
+    /// How long a request waits for a stalled node before it uses another. `None` before the first measurement.
     pub fn failover_delay(&self) -> Option<Duration> {
         self.measurements.failover_delay
     }
@@ -102,17 +110,17 @@ impl View {
         self.responsiveness(node) == Responsiveness::Stalled
     }
 
-    /// See [`Measurements::full`].
+    /// Whether a node's disk is known to be [full](Measurements::full).
     pub fn is_full(&self, node: NodeId) -> bool {
         self.measurements.full.contains(&node)
     }
 
-    /// See [`Measurements::silent`].
+    /// Whether a peer [does not even answer reads](Measurements::silent).
     pub fn is_silent(&self, node: NodeId) -> bool {
         self.measurements.silent.contains(&node)
     }
 
-    /// See [`Measurements::stuck`].
+    /// Whether a node [completes no write in time](Measurements::stuck).
     pub fn is_stuck(&self, node: NodeId) -> bool {
         self.measurements.stuck.contains(&node)
     }
@@ -159,13 +167,13 @@ impl View {
 
     /// The liveness of a node. A node that is not a member is down.
     pub fn liveness(&self, node: NodeId) -> Liveness {
-        match self.topology.members().binary_search_by_key(&node, |m| m.id) {
+        match self.topology.members().binary_search_by_key(&node, |member| member.id) {
             Ok(index) => self.liveness[index],
             Err(_) => Liveness::Down,
         }
     }
 
-    /// The full name of a node's zone; empty if it is not a member.
+    /// A node's zone, prefixed with its region if it has one. Empty if the node is not a member.
     pub fn zone(&self, node: NodeId) -> &str {
         self.topology.member(node).map_or("", |member| &member.zone)
     }
@@ -185,61 +193,70 @@ impl View {
         self.partitions().partition_of(token)
     }
 
-    /// The N of a bucket that began with the N `first`.
+    /// A bucket's present N. `first` is the N with which it was created, and which a resize may have changed since.
     pub fn replication(&self, bucket: &str, first: impl Into<FirstN>) -> Replication {
         self.topology.replication(bucket, first)
     }
 
-    /// What a request needs for a token, in a bucket with this N.
+    /// The replicas that reads and writes of a token use, in a bucket with this N.
     pub fn placement(&self, token: Token, n: impl Into<Replication>) -> Placement<'_> {
         self.placement_of(self.partition_of(token), n)
     }
 
-    /// What a request needs for a key in this partition, in a bucket with this N.
+    /// The replicas that reads and writes of a partition use, in a bucket with this N.
     pub fn placement_of(&self, partition: PartitionId, n: impl Into<Replication>) -> Placement<'_> {
         self.topology.placement(partition, n)
     }
 
-    /// The replicas of a token for a bucket with this N, in the order of the table: those that reads ask. There are fewer
+    /// The replicas that a read of the token asks, in a bucket with this N, in the order of the layout. There are fewer
     /// than N while the cluster has fewer members than N.
     pub fn replicas(&self, token: Token, n: impl Into<Replication>) -> &[NodeId] {
         self.placement(token, n).read_set()
     }
 
-    /// The replicas of a token that take late writes, such as hints. While a replica hands its data over, its receiver may
-    /// have copied the place of the key already. Then only the replicas that stay do. There may be none for a while.
+    /// The replicas of a token to which a late write, such as a hint, can be delivered. There may be none for a while.
     pub fn lasting_replicas(&self, token: Token, n: impl Into<Replication>) -> NodeList {
         let placement = self.placement(token, n);
-        let coming = placement.other_set().filter(|_| placement.phase == Phase::Filling);
-        let stays = |replica: &NodeId| coming.is_none_or(|coming| coming.contains(replica));
-        placement.read_set().iter().copied().filter(stays).collect()
+        let replicas = placement.read_set().iter().copied();
+
+        // While the new replicas copy the partition, they may already be past this key. A write to a replica that is
+        // about to leave would then not be copied, so only the replicas that stay qualify.
+        match placement.other_set() {
+            Some(new_replicas) if placement.phase == Phase::Filling => {
+                replicas.filter(|replica| new_replicas.contains(replica)).collect()
+            }
+            _ => replicas.collect(),
+        }
     }
 
-    /// The fallbacks of a token for a bucket with this N, best first. None of them takes the bucket's writes. They are in
-    /// regions in which it has replicas.
+    /// The fallbacks of a token for a bucket with this N, best first. They are not replicas, before or after a move,
+    /// and they are in regions in which the bucket has replicas.
     pub fn fallbacks(&self, token: Token, n: impl Into<Replication>) -> NodeList {
         let placement = self.placement(token, n);
-        let is_near = |node| placement.read_set().iter().any(|replica| self.region(*replica) == self.region(node));
-        placement
-            .preference_list()
-            .iter()
-            .copied()
-            .filter(|&node| !placement.takes_writes(node) && is_near(node))
-            .collect()
+        let shares_region_with_replica =
+            |node| placement.read_set().iter().any(|replica| self.region(*replica) == self.region(node));
+
+        let candidates = placement.preference_list().iter().copied();
+        candidates.filter(|&node| !placement.takes_writes(node) && shares_region_with_replica(node)).collect()
     }
 
-    /// Whether this node may be a replica of a key, before or after a move. It does not rely on the properties of the bucket,
-    /// which the node may not know yet.
+    /// Whether this node may be a replica of a key, before or after a move.
     pub fn may_hold(&self, bucket: &str, token: Token) -> bool {
-        self.placement(token, self.replication(bucket, self.topology.n())).takes_writes(self.this)
+        // The node may not know the bucket properties yet, so it assumes the greatest N that a bucket can have.
+        let n = self.replication(bucket, self.topology.n());
+        self.placement(token, n).takes_writes(self.this)
     }
 
-    /// The nodes that may hold keys of a partition, in buckets with an N of up to `n_max`: replicas before and after a move.
+    /// The nodes that may hold keys of a partition, in buckets with an N of up to `n_max`: the replicas before and
+    /// after a move.
     pub fn holders(&self, partition: PartitionId, n_max: impl Into<Replication>) -> NodeList {
         let placement = self.placement_of(partition, n_max);
-        let mut holders = NodeList::from(placement.read_set());
-        let others = placement.other_set().into_iter().flatten().filter(|node| !placement.read_set().contains(node));
-        holders.extend(others.copied());
+        let read_set = placement.read_set();
+
+        let mut holders = NodeList::from(read_set);
+        if let Some(other_set) = placement.other_set() {
+            holders.extend(other_set.iter().copied().filter(|node| !read_set.contains(node)));
+        }
         holders
     }
 }
