@@ -1,4 +1,8 @@
-//! Moves single units between nodes until every node holds its share, with few moves.
+//! Moves units between nodes until every node holds its share, with few moves.
+//!
+//! The algorithm runs twice for a new layout. In `table.rs`, a *unit* is one replica of a partition. In `order.rs`, it
+//! is one position among a partition's replicas, such as the first. A node's *load* is the number of units that it
+//! holds. Nodes are indexes into the members.
 
 use std::collections::VecDeque;
 
@@ -11,67 +15,110 @@ use crate::share::Share;
 pub(crate) trait UnitExchange {
     /// The share that each node should hold.
     fn shares(&self) -> &[Share];
+
     /// The number of units that a node holds.
     fn load(&self, node: u16) -> usize;
+
     /// Whether `from` can hand a unit of any partition to `to`.
-    fn possible(&self, from: u16, to: u16) -> bool;
+    fn can_hand_over(&self, from: u16, to: u16) -> bool;
+
     /// The best partition whose unit `from` can hand to `to`, if there is one.
-    fn best(&self, from: u16, to: u16) -> Option<u16>;
+    fn best_partition(&self, from: u16, to: u16) -> Option<u16>;
+
     /// Hands the unit of `partition` from `from` to `to`.
     fn hand_over(&mut self, partition: u16, from: u16, to: u16);
+}
+
+/// A test of a node's load against its share.
+type LoadTest = fn(usize, &Share) -> bool;
+
+/// One step in a chain of nodes: `from` hands a unit to `to`.
+#[derive(Clone, Copy)]
+struct Link {
+    from: u16,
+    to: u16,
 }
 
 /// Brings every load between the floor and the ceiling of its share. Each step takes one unit from one node and adds
 /// one to another, directly if possible, otherwise over the shortest chain of nodes. The chain is an augmenting path of
 /// a maximum flow, so every load that can be balanced is balanced.
 pub(crate) fn balance(units: &mut impl UnitExchange) {
-    let over = |load: usize, share: &Share| load > share.ceil;
-    let under = |load: usize, share: &Share| load < share.floor;
-    while step(units, over, under) {}
-    while step(units, over, |load, share| load < share.ceil) {}
-    while step(units, |load, share| load > share.floor, under) {}
+    let has_too_many: LoadTest = |load, share| load > share.ceil;
+    let has_too_few: LoadTest = |load, share| load < share.floor;
+    let has_room: LoadTest = |load, share| load < share.ceil;
+    let can_spare: LoadTest = |load, share| load > share.floor;
+
+    // The moves that help both of their nodes come first.
+    while move_one_unit(units, has_too_many, has_too_few) {}
+    while move_one_unit(units, has_too_many, has_room) {}
+    while move_one_unit(units, can_spare, has_too_few) {}
 }
 
-fn step<U: UnitExchange>(units: &mut U, source: fn(usize, &Share) -> bool, sink: fn(usize, &Share) -> bool) -> bool {
-    let surplus = |node: u16| units.load(node) as f64 - units.shares()[usize::from(node)].exact;
-    let select = |wanted: fn(usize, &Share) -> bool| -> Vec<u16> {
-        let nodes = (0..units.shares().len() as u16).zip(units.shares());
-        nodes.filter(|&(node, share)| wanted(units.load(node), share)).map(|(node, _)| node).collect()
-    };
-    let (mut sources, mut sinks) = (select(source), select(sink));
+/// Takes one unit from a node that passes `is_source`, and adds one to a node that passes `is_sink`. Returns false if
+/// that is impossible.
+fn move_one_unit(units: &mut impl UnitExchange, is_source: LoadTest, is_sink: LoadTest) -> bool {
+    let mut sources = nodes_that_pass(units, is_source);
+    let mut sinks = nodes_that_pass(units, is_sink);
     if sources.is_empty() || sinks.is_empty() {
         return false;
     }
+
+    // In both lists, the node that is furthest from its exact share comes first.
+    let surplus = |node: u16| units.load(node) as f64 - units.shares()[usize::from(node)].exact;
     sources.sort_by(|&a, &b| surplus(b).total_cmp(&surplus(a)));
     sinks.sort_by(|&a, &b| surplus(a).total_cmp(&surplus(b)));
-    let first = sources[0];
-    let direct = sinks.iter().find(|&&to| units.possible(first, to)).map(|&to| vec![(first, to)]);
-    let chain = direct.unwrap_or_else(|| shortest_chain(units, &sources, &sinks));
-    for &(from, to) in &chain {
+
+    let fullest = sources[0];
+    let chain = match sinks.iter().find(|&&sink| units.can_hand_over(fullest, sink)) {
+        Some(&sink) => vec![Link { from: fullest, to: sink }],
+        None => shortest_chain(units, &sources, &sinks),
+    };
+
+    for &Link { from, to } in &chain {
         // No shorter chain exists, so no link depends on another: each exchange stays possible after the others.
-        let partition = units.best(from, to).expect("invariant: the links of a shortest chain are independent");
+        let partition =
+            units.best_partition(from, to).expect("invariant: the links of a shortest chain are independent");
         units.hand_over(partition, from, to);
     }
     !chain.is_empty()
 }
 
+fn nodes_that_pass(units: &impl UnitExchange, test: LoadTest) -> Vec<u16> {
+    let shares = units.shares();
+    (0..shares.len() as u16).filter(|&node| test(units.load(node), &shares[usize::from(node)])).collect()
+}
+
 /// Searches breadth-first from all sources at once. Returns the links of the chain to the first sink reached, the last
 /// link first. The result is empty if no sink can be reached.
-fn shortest_chain(units: &impl UnitExchange, sources: &[u16], sinks: &[u16]) -> Vec<(u16, u16)> {
-    let mut reached_from: Vec<Option<u16>> = vec![None; units.shares().len()];
-    let mut unvisited: Vec<u16> = (0..units.shares().len() as u16).filter(|node| !sources.contains(node)).collect();
+fn shortest_chain(units: &impl UnitExchange, sources: &[u16], sinks: &[u16]) -> Vec<Link> {
+    let node_count = units.shares().len();
+    let mut reached_from: Vec<Option<u16>> = vec![None; node_count];
+    let mut unvisited: Vec<u16> = (0..node_count as u16).filter(|node| !sources.contains(node)).collect();
     let mut frontier: VecDeque<u16> = sources.iter().copied().collect();
+
     while let Some(from) = frontier.pop_front() {
-        let reached: Vec<u16> = unvisited.iter().copied().filter(|&to| units.possible(from, to)).collect();
+        let reached: Vec<u16> = unvisited.iter().copied().filter(|&to| units.can_hand_over(from, to)).collect();
         unvisited.retain(|node| !reached.contains(node));
         for &to in &reached {
             reached_from[usize::from(to)] = Some(from);
             frontier.push_back(to);
         }
+
         if let Some(&sink) = sinks.iter().find(|sink| reached.contains(sink)) {
-            let link = |to: u16| reached_from[usize::from(to)].map(|from| (from, to));
-            return std::iter::successors(link(sink), |&(from, _)| link(from)).collect();
+            return trace_back(sink, &reached_from);
         }
     }
+
     Vec::new()
+}
+
+/// Follows the search backwards from `sink` to the source at which it began.
+fn trace_back(sink: u16, reached_from: &[Option<u16>]) -> Vec<Link> {
+    let mut chain = Vec::new();
+    let mut to = sink;
+    while let Some(from) = reached_from[usize::from(to)] {
+        chain.push(Link { from, to });
+        to = from;
+    }
+    chain
 }

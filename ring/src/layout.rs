@@ -1,4 +1,10 @@
-//! The layout: a table of the ordered replicas of each partition.
+//! The layout: a table that lists the replicas of each partition, in order.
+//!
+//! The table has one *row* for each partition. It is computed for the greatest N of all buckets, and a bucket with a
+//! smaller N uses only the start of each row. `blocks.rs` and `assign.rs` choose the replicas. This file holds the
+//! result, looks partitions up in it, and checks a layout that is read from a file or a message.
+//!
+//! A [`Topology`](crate::Topology) has one layout, or two while partitions move.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +20,8 @@ use crate::view::NodeList;
 pub struct Member {
     /// The node's id.
     pub id: NodeId,
-    /// Failure domain with its [region](crate::regions), 1 to 255 bytes. Replicas are in distinct zones if there are at least N zones.
+    /// The node's zone, prefixed with its [region](crate::regions) if it has one, 1 to 255 bytes. Replicas are in
+    /// distinct zones if there are at least N zones.
     pub zone: String,
     /// Relative share of the data, 1 to 1,000.
     pub weight: u32,
@@ -127,15 +134,16 @@ pub struct Layout {
     members: Vec<Member>,
     /// The replicas of each partition, as indexes into `members`.
     rows: Vec<Replicas>,
-    /// The same as ids, one row after the other, and where each row begins.
+    /// The same replicas as node ids, one row after the other, so that a lookup can return a slice.
     replicas: Vec<NodeId>,
+    /// The index in `replicas` at which each row begins.
     starts: Vec<usize>,
     preferences: Preferences,
-    /// The number of partitions that each member owns.
+    /// For each member, the number of partitions of which it is a replica.
     owned: Vec<usize>,
 }
 
-/// Fills the places of a stored row that has fewer replicas than the table is wide.
+/// Pads a stored row that has fewer than min(N, members) replicas.
 const NO_REPLICA: u16 = u16::MAX;
 
 /// The serialised form of a layout, for files and messages.
@@ -146,7 +154,7 @@ struct StoredLayout {
     partitions: PartitionCount,
     n: ReplicationFactor,
     members: Vec<Member>,
-    /// min(N, members) places for each partition, one partition after the other.
+    /// min(N, members) indexes into `members` for each partition, one partition after the other.
     #[serde(rename = "owners")]
     replicas: Vec<u16>,
 }
@@ -154,8 +162,9 @@ struct StoredLayout {
 impl From<Layout> for StoredLayout {
     fn from(layout: Layout) -> Self {
         let width = layout.width();
-        let places = |row: Replicas| row.into_iter().chain(std::iter::repeat(NO_REPLICA)).take(width);
-        let replicas = layout.rows.into_iter().flat_map(places).collect();
+        let padded = |row: Replicas| row.into_iter().chain(std::iter::repeat(NO_REPLICA)).take(width);
+        let replicas = layout.rows.into_iter().flat_map(padded).collect();
+
         let Layout { epoch, partitions, n, members, .. } = layout;
         Self { epoch, partitions, n, members, replicas }
     }
@@ -170,24 +179,27 @@ impl TryFrom<StoredLayout> for Layout {
         if epoch.0 == 0 {
             return Err(LayoutError::Epoch(epoch.0));
         }
+
         let width = members.len().min(n.get().into());
         let expected = width * usize::from(partitions.get());
         if replicas.len() != expected {
             return Err(LayoutError::ReplicaCount { expected, found: replicas.len() });
         }
-        let rows: Vec<Replicas> =
-            replicas.chunks_exact(width).map(|places| Replicas::from(without_gaps(places))).collect();
+
+        let rows: Vec<Replicas> = replicas.chunks_exact(width).map(without_padding).collect();
         for (partition, row) in (0..).zip(&rows) {
             check_row(&members, partition, row)?;
         }
+
         Ok(Self::assemble(epoch, partitions, n, members, rows))
     }
 }
 
-/// Removes the unused places at the end. The first place stays, so that a row without a replica is refused.
-fn without_gaps(places: &[u16]) -> &[u16] {
-    let last = places.iter().rposition(|&index| index != NO_REPLICA).unwrap_or(0);
-    &places[..=last]
+/// Removes the padding from the end of a stored row. The first entry always stays, so that [`check_row`] refuses a row
+/// that has nothing but padding.
+fn without_padding(stored_row: &[u16]) -> Replicas {
+    let last = stored_row.iter().rposition(|&index| index != NO_REPLICA).unwrap_or(0);
+    Replicas::from(&stored_row[..=last])
 }
 
 /// Checks the members of a layout, and that they are sorted by id.
@@ -195,21 +207,24 @@ pub(crate) fn check_members(members: &[Member]) -> Result<(), LayoutError> {
     if !(1..=Layout::MEMBERS_MAX).contains(&members.len()) {
         return Err(LayoutError::MemberCount(members.len()));
     }
+
     if let Some(pair) = members.windows(2).find(|pair| pair[0].id > pair[1].id) {
         return Err(LayoutError::MemberOrder(pair[1].id));
     }
     if let Some(pair) = members.windows(2).find(|pair| pair[0].id == pair[1].id) {
         return Err(LayoutError::DuplicateMember(pair[0].id));
     }
+
     members.iter().try_for_each(Member::check)
 }
 
+/// Checks that the replicas of a row are members, and that none appears twice.
 fn check_row(members: &[Member], partition: u16, row: &[u16]) -> Result<(), LayoutError> {
-    for (place, &index) in row.iter().enumerate() {
+    for (slot, &index) in row.iter().enumerate() {
         let Some(member) = members.get(usize::from(index)) else {
             return Err(LayoutError::ReplicaIndex { partition, index, members: members.len() });
         };
-        if row[..place].contains(&index) {
+        if row[..slot].contains(&index) {
             return Err(LayoutError::RepeatedReplica { partition, node: member.id });
         }
     }
@@ -220,39 +235,51 @@ impl Layout {
     /// The maximum number of members.
     pub const MEMBERS_MAX: usize = 1_000;
 
-    /// Creates the founding layout, epoch 1. The order of `members` does not matter.
+    /// Creates the first layout of a cluster, with epoch 1. The order of `members` does not matter.
     pub fn bootstrap(
         members: Vec<Member>,
         partitions: PartitionCount,
         n: ReplicationFactor,
     ) -> Result<Self, LayoutError> {
-        let members = in_order(members)?;
-        let rows = blocks::bootstrap(&members, &Places::dealt(&members, n), partitions.get().into(), n.get().into());
+        let members = sorted_and_checked(members)?;
+        let places = Places::initial(&members, n);
+        let rows = blocks::bootstrap(&members, &places, partitions.get().into(), n.get().into());
         Ok(Self::assemble(Epoch(1), partitions, n, members, rows))
     }
 
     /// Creates the layout after a change of members. Its epoch is one higher. Few replicas move (R5).
     pub fn successor(&self, members: Vec<Member>) -> Result<Self, LayoutError> {
-        let members = in_order(members)?;
+        let members = sorted_and_checked(members)?;
         let epoch = self.epoch.0.checked_add(1).ok_or(LayoutError::Epoch(self.epoch.0))?;
-        let places = Places::dealt(&members, self.n);
-        Ok(self.replanned(Epoch(epoch), members, self.n, &places))
+        let places = Places::initial(&members, self.n);
+        Ok(self.successor_with(Epoch(epoch), members, self.n, &places))
     }
 
-    /// Like [`successor`](Self::successor), with another epoch, N and places. `members` are valid and sorted by id.
-    pub(crate) fn replanned(&self, epoch: Epoch, members: Vec<Member>, n: ReplicationFactor, places: &Places) -> Self {
-        let rows = blocks::succeed(&members, places, &self.members, &self.rows, n.get().into());
+    /// Like [`successor`](Self::successor), but the caller chooses the epoch, N and the replica slots. `members` are
+    /// valid and sorted by id.
+    pub(crate) fn successor_with(
+        &self,
+        epoch: Epoch,
+        members: Vec<Member>,
+        n: ReplicationFactor,
+        places: &Places,
+    ) -> Self {
+        let rows = blocks::successor(&members, places, &self.members, &self.rows, n.get().into());
         Self::assemble(epoch, self.partitions, n, members, rows)
     }
 
-    /// Mixes two tables: a partition has the replicas of `other` if `of_other` returns true, else those of this layout.
-    /// Its epoch is above both. `members` are valid, sorted by id, and include all these replicas.
+    /// Mixes two layouts: a partition gets its row from `other` if `takes_other` returns true, and otherwise from this
+    /// layout. The new epoch is above both. `members` are valid, sorted by id, and include all replicas of these rows.
     ///
     /// Rows can have different lengths, because a cluster with fewer than N members gets more replicas as it grows.
-    pub(crate) fn mixed(&self, other: &Self, members: Vec<Member>, of_other: impl Fn(PartitionId) -> bool) -> Self {
-        let index = |replica: &NodeId| index_of(&members, *replica).expect("invariant: owners are members");
-        let row = |partition| if of_other(partition) { other.replicas(partition) } else { self.replicas(partition) };
-        let rows = self.partitions.all().map(|partition| row(partition).iter().map(index).collect()).collect();
+    pub(crate) fn mixed(&self, other: &Self, members: Vec<Member>, takes_other: impl Fn(PartitionId) -> bool) -> Self {
+        let member_index = |replica: &NodeId| index_of(&members, *replica).expect("invariant: replicas are members");
+        let mut rows = Vec::with_capacity(self.rows.len());
+        for partition in self.partitions.all() {
+            let source = if takes_other(partition) { other } else { self };
+            rows.push(source.replicas(partition).iter().map(member_index).collect());
+        }
+
         let epoch = self.epoch.max(other.epoch).next_layout();
         Self::assemble(epoch, self.partitions, self.n.max(other.n), members, rows)
     }
@@ -262,6 +289,7 @@ impl Layout {
         self.n == other.n && self.members == other.members && self.rows == other.rows
     }
 
+    /// Creates a layout from its rows, and derives the fields that make lookups fast.
     fn assemble(
         epoch: Epoch,
         partitions: PartitionCount,
@@ -269,11 +297,18 @@ impl Layout {
         members: Vec<Member>,
         rows: Vec<Replicas>,
     ) -> Self {
-        let preferences = Preferences::new(&members, rows.len());
-        let replicas = rows.iter().flatten().map(|&replica| members[usize::from(replica)].id).collect();
-        let starts = rows.iter().scan(0, |next, row| Some(std::mem::replace(next, *next + row.len()))).collect();
+        let mut replicas = Vec::new();
+        let mut starts = Vec::with_capacity(rows.len());
         let mut owned = vec![0; members.len()];
-        rows.iter().flatten().for_each(|&replica| owned[usize::from(replica)] += 1);
+        for row in &rows {
+            starts.push(replicas.len());
+            for &replica in row {
+                replicas.push(members[usize::from(replica)].id);
+                owned[usize::from(replica)] += 1;
+            }
+        }
+
+        let preferences = Preferences::new(&members, rows.len());
         Self { epoch, partitions, n, members, rows, replicas, starts, preferences, owned }
     }
 
@@ -312,14 +347,16 @@ impl Layout {
     /// replicas for a bucket with N = n are the first n nodes. The list is empty for a partition beyond Q.
     pub fn preference_list(&self, partition: PartitionId) -> &[NodeId] {
         let partition = usize::from(partition.0);
-        self.rows.get(partition).map_or(&[], |row| self.preferences.list(&self.members, partition, row))
+        let Some(row) = self.rows.get(partition) else { return &[] };
+        self.preferences.list(&self.members, partition, row)
     }
 
-    /// The replicas of a partition in the table, the primary first. There are min(N, members) of them, or fewer in a
-    /// table that mixes two layouts while a small cluster grows, or if the regions have fewer places.
+    /// The replicas of a partition, in order. There are min(N, members) of them. There can be fewer if the regions have
+    /// fewer replica slots, or in a mix of two layouts while a small cluster grows.
     pub fn replicas(&self, partition: PartitionId) -> &[NodeId] {
         let partition = usize::from(partition.0);
-        self.rows.get(partition).map_or(&[], |row| &self.replicas[self.starts[partition]..][..row.len()])
+        let Some(row) = self.rows.get(partition) else { return &[] };
+        &self.replicas[self.starts[partition]..][..row.len()]
     }
 
     /// The replicas that move between this layout and `next`, in order of the partitions, for a bucket with the table's
@@ -331,39 +368,53 @@ impl Layout {
     /// Like [`moves`](Self::moves), for a bucket with another N: its replicas are the first n of the preference list.
     pub fn moves_of_bucket<'a>(&'a self, next: &'a Layout, n: ReplicationFactor) -> impl Iterator<Item = Move> + 'a {
         debug_assert_eq!(self.partitions, next.partitions, "Q is fixed when the cluster is created");
+
         self.partitions.all().flat_map(move |partition| {
-            let [before, after] = [self, next].map(|layout| {
-                let is_in_table = usize::from(n.get()) <= layout.replicas(partition).len();
-                first(if is_in_table { layout.replicas(partition) } else { layout.preference_list(partition) }, n)
-            });
-            let only = |these: &[NodeId], those: &[NodeId]| -> NodeList {
-                these.iter().copied().filter(|node| !those.contains(node)).collect()
-            };
-            let (leave, join) = (only(before, after), only(after, before));
-            (0..leave.len().max(join.len())).map(move |i| Move {
+            let before = self.replicas_of_bucket(partition, n);
+            let after = next.replicas_of_bucket(partition, n);
+            let leaving = without(before, after);
+            let joining = without(after, before);
+
+            let move_count = leaving.len().max(joining.len());
+            (0..move_count).map(move |index| Move {
                 partition,
-                leaves: leave.get(i).copied(),
-                joins: join.get(i).copied(),
+                leaves: leaving.get(index).copied(),
+                joins: joining.get(index).copied(),
             })
         })
     }
 
-    /// The number of partitions that this node owns. The numbers of all members add up to Q · min(N, members).
+    /// The first `n` nodes of the partition's preference list. The fallbacks are computed only if the row is too short.
+    fn replicas_of_bucket(&self, partition: PartitionId, n: ReplicationFactor) -> &[NodeId] {
+        let row = self.replicas(partition);
+        let nodes = if usize::from(n.get()) <= row.len() { row } else { self.preference_list(partition) };
+        first_n(nodes, n)
+    }
+
+    /// The number of partitions of which this node is a replica. The numbers of all members add up to
+    /// Q · min(N, members).
     pub fn owned_partitions(&self, node: NodeId) -> usize {
         index_of(&self.members, node).map_or(0, |index| self.owned[usize::from(index)])
     }
 }
 
-fn first(list: &[NodeId], n: ReplicationFactor) -> &[NodeId] {
-    &list[..list.len().min(n.get().into())]
+/// The first `n` nodes of a list, or all if it has fewer.
+#[inline]
+pub(crate) fn first_n(nodes: &[NodeId], n: ReplicationFactor) -> &[NodeId] {
+    &nodes[..nodes.len().min(n.get().into())]
 }
 
-fn in_order(mut members: Vec<Member>) -> Result<Vec<Member>, LayoutError> {
-    members.sort_by_key(|m| m.id);
+/// The `nodes` that are not in `excluded`, in their order.
+pub(crate) fn without(nodes: &[NodeId], excluded: &[NodeId]) -> NodeList {
+    nodes.iter().copied().filter(|node| !excluded.contains(node)).collect()
+}
+
+fn sorted_and_checked(mut members: Vec<Member>) -> Result<Vec<Member>, LayoutError> {
+    members.sort_by_key(|member| member.id);
     check_members(&members)?;
     Ok(members)
 }
 
 fn index_of(members: &[Member], node: NodeId) -> Option<u16> {
-    members.binary_search_by_key(&node, |m| m.id).ok().map(|index| index as u16)
+    members.binary_search_by_key(&node, |member| member.id).ok().map(|index| index as u16)
 }

@@ -1,63 +1,80 @@
-//! The order of the replicas in each row. The first replica coordinates forwarded writes, and a bucket with a smaller N
-//! uses only the first replicas of the row.
+//! Orders the replicas of each partition. This is the last step of `assign.rs`, after the replicas have been chosen.
+//!
+//! A *row* lists the replicas of one partition, as indexes into the members, and a *slot* is a position in a row. The
+//! order matters because the first replica coordinates forwarded writes, and because a bucket with a smaller N uses
+//! only the first slots. A node that came first in too many rows would get too much of that work and data.
 
 use crate::balance::{UnitExchange, balance};
 use crate::share::{Share, ZoneRules};
 use crate::table::Replicas;
 
-/// Orders the replicas so that each node has each place (first, second, …) in an equal part of its partitions, and so
-/// that the first replicas of a row are in as many zones as possible. The set of replicas of a row stays the same, and
-/// their order changes only where it must.
+/// Orders the replicas so that each node has each slot (first, second, …) in an equal part of its partitions, and so
+/// that the first replicas of a row are in as many zones as possible (R4). The set of replicas of a row stays the same,
+/// and their order changes only where it must.
 pub(crate) fn spread(rules: &ZoneRules, rows: &mut [Replicas]) {
-    for place in 0..rules.width().saturating_sub(1) {
-        let mut level = Level::new(rules, rows, place);
-        balance(&mut level);
+    // The last slot goes to the replica that is left over.
+    for slot in 0..rules.width().saturating_sub(1) {
+        let mut column = SlotColumn::new(rules, rows, slot);
+        balance(&mut column);
     }
 }
 
-/// One place of the order while it is balanced. The places before it are final.
-struct Level<'a> {
+/// One slot of all rows, while it is balanced among the nodes. The slots before it are final.
+struct SlotColumn<'a> {
     rules: &'a ZoneRules,
     rows: &'a mut [Replicas],
-    place: usize,
+    slot: usize,
+    /// For each node, the number of partitions in which it should have this slot.
     shares: Vec<Share>,
-    /// Per node, the partitions in which it has this place.
+    /// For each node, the partitions in which it has this slot.
     held: Vec<Vec<u16>>,
 }
 
-impl<'a> Level<'a> {
-    fn new(rules: &'a ZoneRules, rows: &'a mut [Replicas], place: usize) -> Self {
-        let mut left = vec![0_usize; rules.members()];
+impl<'a> SlotColumn<'a> {
+    /// Gives `slot` to the first eligible replica of each row, and computes the shares.
+    fn new(rules: &'a ZoneRules, rows: &'a mut [Replicas], slot: usize) -> Self {
+        // For each node, the number of rows in which its slot is not final yet.
+        let mut open_rows = vec![0_usize; rules.members()];
         let mut held = vec![Vec::new(); rules.members()];
+
         for (partition, row) in rows.iter_mut().enumerate() {
-            let best = (place..row.len()).find(|&at| eligible(rules, row, place, at)).unwrap_or(place);
-            row[place..=best].rotate_right(1);
-            held[usize::from(row[place])].push(partition as u16);
-            row[place..].iter().for_each(|&node| left[usize::from(node)] += 1);
+            let first_eligible = (slot..row.len()).find(|&at| is_eligible(rules, row, slot, at)).unwrap_or(slot);
+            row[slot..=first_eligible].rotate_right(1);
+
+            held[usize::from(row[slot])].push(partition as u16);
+            for &node in &row[slot..] {
+                open_rows[usize::from(node)] += 1;
+            }
         }
-        let places = rules.width() - place;
-        let shares = left.into_iter().map(|left| Share::part(left, places)).collect();
-        Self { rules, rows, place, shares, held }
+
+        let open_slots = rules.width() - slot;
+        let shares = open_rows.into_iter().map(|count| Share::part(count, open_slots)).collect();
+        Self { rules, rows, slot, shares, held }
     }
 
-    /// The partitions in which `to` can take this place from `from`, each with the current place of `to`.
+    /// The partitions in which `to` can take this slot from `from`, as pairs of the slot that `to` has now and the
+    /// partition.
     fn candidates(&self, from: u16, to: u16) -> impl Iterator<Item = (usize, u16)> {
         self.held[usize::from(from)].iter().filter_map(move |&partition| {
             let row = &self.rows[usize::from(partition)];
             let at = row.iter().position(|&node| node == to)?;
-            (at > self.place && eligible(self.rules, row, self.place, at)).then_some((at, partition))
+            let can_move_up = at > self.slot && is_eligible(self.rules, row, self.slot, at);
+            can_move_up.then_some((at, partition))
         })
     }
 }
 
-/// Whether the replica at `at` may take `place`: no other remaining replica has a zone that is rarer before it.
-fn eligible(rules: &ZoneRules, row: &[u16], place: usize, at: usize) -> bool {
-    let (settled, left) = row.split_at(place);
-    let seen = |node: u16| settled.iter().filter(|&&other| rules.zone_of(other) == rules.zone_of(node)).count();
-    left.iter().all(|&other| seen(row[at]) <= seen(other))
+/// Whether the replica `row[at]` may take `slot`. It may unless another remaining replica is in a zone that has fewer
+/// of the earlier slots.
+fn is_eligible(rules: &ZoneRules, row: &[u16], slot: usize, at: usize) -> bool {
+    let (earlier, remaining) = row.split_at(slot);
+    let earlier_in_zone_of =
+        |node: u16| earlier.iter().filter(|&&other| rules.zone_of(other) == rules.zone_of(node)).count();
+
+    remaining.iter().all(|&other| earlier_in_zone_of(row[at]) <= earlier_in_zone_of(other))
 }
 
-impl UnitExchange for Level<'_> {
+impl UnitExchange for SlotColumn<'_> {
     fn shares(&self) -> &[Share] {
         &self.shares
     }
@@ -66,20 +83,21 @@ impl UnitExchange for Level<'_> {
         self.held[usize::from(node)].len()
     }
 
-    fn possible(&self, from: u16, to: u16) -> bool {
+    fn can_hand_over(&self, from: u16, to: u16) -> bool {
         self.candidates(from, to).next().is_some()
     }
 
-    /// Chooses a partition in which `to` already has the earliest place.
-    fn best(&self, from: u16, to: u16) -> Option<u16> {
+    /// Chooses the partition in which `to` already has the earliest slot.
+    fn best_partition(&self, from: u16, to: u16) -> Option<u16> {
         self.candidates(from, to).min().map(|(_, partition)| partition)
     }
 
     fn hand_over(&mut self, partition: u16, from: u16, to: u16) {
         let row = &mut self.rows[usize::from(partition)];
         if let Some(at) = row.iter().position(|&node| node == to) {
-            row.swap(self.place, at);
+            row.swap(self.slot, at);
         }
+
         self.held[usize::from(from)].retain(|&held| held != partition);
         self.held[usize::from(to)].push(partition);
     }

@@ -1,7 +1,10 @@
-//! Regions: data centres that have fixed places in every partition's list of replicas (docs/decisions/0090-regions.md).
+//! The names of regions, and how the replica slots are divided among them (docs/decisions/0090-regions.md).
 //!
-//! A zone lies within a region, and its full name says so: `eu/a`. Members, layouts and messages carry that name, so they
-//! have the same form with and without regions.
+//! Each position in a partition's list of replicas, a *replica slot*, belongs to a region. [`Places`] says how many
+//! slots each region has; "place" is the word that flags and JSON use for a slot.
+//!
+//! A member has no separate field for its region. Instead, the *full name* of its zone begins with the region, as in
+//! `eu/a`. Members, layouts and messages carry the full name, so they have the same form with and without regions.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,11 +16,13 @@ use serde::{Deserialize, Serialize};
 use crate::ids::ReplicationFactor;
 use crate::layout::Member;
 
-/// Ends the region in the full name of a zone. No release has allowed it in the setting `zone`.
+/// Separates the region from the zone in a full name. No release has allowed this character in the setting `zone`.
 const SEPARATOR: char = '/';
+
 /// The maximum length of a region's name, in bytes.
 const NAME_BYTES_MAX: usize = 64;
-/// The least number of replicas, voters or regions of which a majority outlives one failure.
+
+/// The smallest number of replicas, voters or regions that still has a majority after one of them fails.
 pub(crate) const FAULT_TOLERANT: usize = 3;
 
 /// The region in the full name of a zone. `None` in a cluster without regions.
@@ -32,25 +37,30 @@ pub fn zone_within(zone: &str) -> &str {
 
 /// The full name of a zone in this region.
 pub fn full_zone(region: Option<&str>, zone: &str) -> String {
-    region.map_or_else(|| zone.into(), |region| format!("{region}{SEPARATOR}{zone}"))
+    match region {
+        Some(region) => format!("{region}{SEPARATOR}{zone}"),
+        None => zone.into(),
+    }
 }
 
-/// How many replicas of each partition the regions have, in the order of the replicas. A bucket has the first N places.
-/// Empty in a cluster without regions. As text: `eu=3 us=3`.
+/// The number of replica slots of each region, in the order of the slots. Empty in a cluster without regions.
+///
+/// A bucket uses the first N slots. With the text form `eu=3 us=3`, a bucket with N = 4 has three replicas in `eu` and
+/// one in `us`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<(String, u8)>")]
 pub struct Places(Vec<(String, u8)>);
 
-/// Why a list of places is invalid.
+/// Why a list of replica slots is invalid.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum PlacesError {
-    /// A word has no name, or no number in range.
+    /// An entry lacks a valid region name, or a number in range.
     #[error("{0:?}: expected a region name and 1 to 9 replicas, such as eu=3")]
     Entry(String),
     /// A region is named twice.
     #[error("the region {0} is named twice")]
     Repeated(String),
-    /// There are more places than a key can have replicas.
+    /// There are more slots than a key can have replicas.
     #[error("{0} replica slots: a key can have at most 9 replicas")]
     TooMany(usize),
 }
@@ -63,14 +73,17 @@ impl TryFrom<Vec<(String, u8)>> for Places {
         if places.total() > ReplicationFactor::MAX.into() {
             return Err(PlacesError::TooMany(places.total()));
         }
+
         for (index, (region, count)) in places.iter().enumerate() {
-            if count == 0 || !(1..=NAME_BYTES_MAX).contains(&region.len()) || region.contains(SEPARATOR) {
+            let is_name_valid = (1..=NAME_BYTES_MAX).contains(&region.len()) && !region.contains(SEPARATOR);
+            if count == 0 || !is_name_valid {
                 return Err(PlacesError::Entry(format!("{region:.NAME_BYTES_MAX$}={count}")));
             }
             if places.position(region) != Some(index) {
                 return Err(PlacesError::Repeated(region.into()));
             }
         }
+
         Ok(places)
     }
 }
@@ -79,37 +92,75 @@ impl FromStr for Places {
     type Err = PlacesError;
 
     fn from_str(text: &str) -> Result<Self, PlacesError> {
-        let entry =
-            |word: &str| word.split_once('=').and_then(|(name, count)| Some((name.into(), count.parse().ok()?)));
-        let entries = text.split_whitespace().map(|word| entry(word).ok_or_else(|| PlacesError::Entry(word.into())));
-        entries.collect::<Result<Vec<(String, u8)>, _>>()?.try_into()
+        let mut entries = Vec::new();
+        for word in text.split_whitespace() {
+            let entry = parse_entry(word).ok_or_else(|| PlacesError::Entry(word.into()))?;
+            entries.push(entry);
+        }
+        Self::try_from(entries)
     }
+}
+
+/// Parses a word such as `eu=3`.
+fn parse_entry(word: &str) -> Option<(String, u8)> {
+    let (region, count) = word.split_once('=')?;
+    let count = count.parse().ok()?;
+    Some((region.into(), count))
 }
 
 impl fmt::Display for Places {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&Vec::from_iter(self.iter().map(|(region, count)| format!("{region}={count}"))).join(" "))
+        let entries = Vec::from_iter(self.iter().map(|(region, count)| format!("{region}={count}")));
+        f.write_str(&entries.join(" "))
+    }
+}
+
+/// A region of a new cluster, while it gets its replica slots.
+struct NewRegion<'a> {
+    name: &'a str,
+    members: usize,
+    slots: u8,
+}
+
+impl NewRegion<'_> {
+    /// Whether a further slot would have no member to fill it.
+    fn is_full(&self) -> bool {
+        usize::from(self.slots) >= self.members
     }
 }
 
 impl Places {
-    /// The places of a cluster that these members found. The largest region comes first, then the names decide.
-    ///
-    /// Each of one or two regions must outlive the failure of a node by itself, and gets three places if it has the members.
-    /// Of more regions each gets one. Further places, up to N, go to the regions in turn.
-    pub(crate) fn dealt(members: &[Member], n: ReplicationFactor) -> Self {
+    /// The replica slots of a cluster that is bootstrapped with these members. The largest region comes first, and
+    /// regions of equal size are in the order of their names.
+    pub(crate) fn initial(members: &[Member], n: ReplicationFactor) -> Self {
         let mut sizes = BTreeMap::<&str, usize>::new();
-        members.iter().filter_map(|m| region_of(&m.zone)).for_each(|region| *sizes.entry(region).or_default() += 1);
-        let each = if sizes.len() < FAULT_TOLERANT { FAULT_TOLERANT } else { 1 };
-        let wanted: usize = sizes.values().map(|&size| size.min(each)).sum();
-        let mut regions = Vec::from_iter(sizes.into_iter().map(|(region, size)| (region, size, 0_u8)));
-        regions.sort_by_key(|&(_, size, _)| Reverse(size));
-        // Founders of all releases must deal alike, so only N asks for more than seven places.
-        for _ in 0..wanted.min(ReplicationFactor::EARLIER_MAX.into()).max(n.get().into()) {
-            let next = regions.iter_mut().min_by_key(|(_, size, count)| (usize::from(*count) >= *size, *count));
-            next.into_iter().for_each(|(_, _, count)| *count += 1);
+        for region in members.iter().filter_map(|member| region_of(&member.zone)) {
+            *sizes.entry(region).or_default() += 1;
         }
-        Self(regions.into_iter().filter(|it| it.2 > 0).map(|(region, _, count)| (region.into(), count)).collect())
+
+        // With one or two regions, each must survive the failure of a node by itself, so it gets three slots if it has
+        // the members. With more regions, each gets one.
+        let slots_per_region = if sizes.len() < FAULT_TOLERANT { FAULT_TOLERANT } else { 1 };
+        let wanted: usize = sizes.values().map(|&size| size.min(slots_per_region)).sum();
+
+        // Initial members of all releases must compute the same slots, and earlier releases allow only seven. So there
+        // are more than seven only if N requires it.
+        let compatible = wanted.min(ReplicationFactor::EARLIER_MAX.into());
+        let total = compatible.max(n.get().into());
+
+        let mut regions =
+            Vec::from_iter(sizes.into_iter().map(|(name, members)| NewRegion { name, members, slots: 0 }));
+        regions.sort_by_key(|region| Reverse(region.members));
+
+        // The regions get their slots in turn. A full region is passed over unless all are full.
+        for _ in 0..total {
+            if let Some(next) = regions.iter_mut().min_by_key(|region| (region.is_full(), region.slots)) {
+                next.slots += 1;
+            }
+        }
+
+        let with_slots = regions.into_iter().filter(|region| region.slots > 0);
+        Self(with_slots.map(|region| (region.name.into(), region.slots)).collect())
     }
 
     /// Whether the cluster has no regions.
@@ -117,44 +168,48 @@ impl Places {
         self.0.is_empty()
     }
 
-    /// The regions in order, each with its number of places.
+    /// The regions in order, each with its number of slots.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, u8)> + Clone {
         self.0.iter().map(|(region, count)| (region.as_str(), *count))
     }
 
-    /// The region that has every bucket.
+    /// The region with the first slot. It has replicas of every bucket.
     pub fn first(&self) -> Option<&str> {
         self.iter().next().map(|(region, _)| region)
     }
 
-    /// The number of places of a region. 0 if it has none.
+    /// The number of slots of a region. 0 if it has none.
     pub fn of(&self, region: &str) -> u8 {
         self.position(region).map_or(0, |index| self.0[index].1)
     }
 
-    /// The number of all places, at most 9.
+    /// The number of all slots, at most 9.
     pub fn total(&self) -> usize {
         self.iter().map(|(_, count)| usize::from(count)).sum()
     }
 
-    /// The first `n` places: how many copies a bucket with this N has in each region.
+    /// The first `n` slots: how many replicas a bucket with this N has in each region.
     #[must_use]
     pub fn of_bucket(&self, n: ReplicationFactor) -> Self {
-        let mut left = n.get();
-        let taken = self.iter().map(|(region, count)| {
-            let count = count.min(left);
-            left -= count;
-            (region.to_owned(), count)
-        });
-        Self(taken.filter(|(_, count)| *count > 0).collect())
+        let mut used = Vec::new();
+        let mut replicas_left = n.get();
+
+        for (region, slots) in self.iter() {
+            let replicas = slots.min(replicas_left);
+            if replicas > 0 {
+                used.push((region.to_owned(), replicas));
+                replicas_left -= replicas;
+            }
+        }
+        Self(used)
     }
 
-    /// How many regions come before this one. `None` if it has no places.
+    /// How many regions come before this one. `None` if it has no slots.
     pub fn position(&self, region: &str) -> Option<usize> {
         self.iter().position(|(name, _)| name == region)
     }
 
-    /// The places of the regions that stay.
+    /// The slots of those regions for which `stays` returns true.
     pub(crate) fn only(&self, stays: impl Fn(&str) -> bool) -> Self {
         Self(self.0.iter().filter(|(region, _)| stays(region)).cloned().collect())
     }

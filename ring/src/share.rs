@@ -1,4 +1,8 @@
-//! How much each member should own: shares are proportional to weight, as far as the zones allow.
+//! Computes each member's *share*: the number of partitions of which it should be a replica.
+//!
+//! Shares are proportional to weight, as far as the zones allow. [`ZoneRules`] says how many of a partition's replicas
+//! each zone may have, and [`shares`] divides all replicas within these bounds. `assign.rs` uses both to build a
+//! layout, and `capacity.rs` to predict what a new node would change. Nodes are indexes into the members.
 
 use crate::layout::Member;
 use crate::preference::zone_indexes;
@@ -7,18 +11,22 @@ use crate::preference::zone_indexes;
 /// share that is not whole is at least a millionth away, because weights add up to a million at most.
 pub(crate) const ROUNDING_TOLERANCE: f64 = 1e-7;
 
-/// Steps of each bisection. A double has fewer bits, so more steps would not change the result.
+/// The number of steps of each bisection. An `f64` has fewer bits, so more steps would not change the result.
 const BISECTION_STEPS: usize = 80;
 
 /// The allowed sets of replicas: `width` distinct nodes, spread over the zones as evenly as the zone sizes allow
 /// (invariants R1 and R2).
 ///
 /// Let k be the level with Σ min(size, k) ≤ width < Σ min(size, k + 1). Then every zone holds at least min(size, k) and
-/// at most min(size, k + 1) of a partition's replicas. With `width` or more zones, this means at most one in each.
+/// at most min(size, k + 1) of a partition's replicas. With `width` or more zones, this means at most one in each. Five
+/// replicas in zones of 1, 2 and 9 nodes have the level 2, and are split 1 + 2 + 2.
 pub(crate) struct ZoneRules {
     width: usize,
+    /// The zone of each member.
     zone_of: Vec<usize>,
+    /// For each zone, the fewest replicas of a partition that it may have.
     least: Vec<usize>,
+    /// For each zone, the most replicas of a partition that it may have.
     most: Vec<usize>,
 }
 
@@ -27,25 +35,33 @@ impl ZoneRules {
     pub(crate) fn new(members: &[Member], width: usize) -> Self {
         let zone_of = zone_indexes(members);
         let zones = zone_of.iter().max().map_or(0, |highest| highest + 1);
+
         let mut sizes = vec![0; zones];
-        zone_of.iter().for_each(|&zone| sizes[zone] += 1);
-        let capped = |level: usize| sizes.iter().map(|&size| size.min(level)).collect::<Vec<usize>>();
-        let fits = |level: &usize| capped(*level).iter().sum::<usize>() <= width;
-        // Level 0 always fits.
+        for &zone in &zone_of {
+            sizes[zone] += 1;
+        }
+
+        // Find the highest level up to which all zones can be filled. Level 0 always fits.
+        let filled_to = |level: usize| sizes.iter().map(|&size| size.min(level)).collect::<Vec<usize>>();
+        let fits = |level: &usize| filled_to(*level).iter().sum::<usize>() <= width;
         let level = (0..=width).rev().find(fits).unwrap_or(0);
-        Self { width, zone_of, least: capped(level), most: capped(level + 1) }
+
+        Self { width, zone_of, least: filled_to(level), most: filled_to(level + 1) }
     }
 
-    /// Fixes the number of replicas per partition for each zone whose shares leave no choice. If the members of a zone
-    /// own as much as its bounds allow, or as little, then every partition has that number of replicas in the zone.
+    /// Fixes the number of replicas per partition for each zone whose shares leave no choice. If the shares of a zone
+    /// add up to the most that its bounds allow, or the least, every partition has that number of replicas in the zone.
     pub(crate) fn tighten(&mut self, shares: &[Share], partitions: usize) {
         let mut totals = vec![0.0; self.zones()];
-        shares.iter().zip(&self.zone_of).for_each(|(share, &zone)| totals[zone] += share.exact);
+        for (share, &zone) in shares.iter().zip(&self.zone_of) {
+            totals[zone] += share.exact;
+        }
+
         for (zone, total) in totals.into_iter().enumerate() {
-            let full = |replicas: usize| (total - (replicas * partitions) as f64).abs() < ROUNDING_TOLERANCE;
-            if full(self.least[zone]) {
+            let is_at_bound = |replicas: usize| (total - (replicas * partitions) as f64).abs() < ROUNDING_TOLERANCE;
+            if is_at_bound(self.least[zone]) {
                 self.most[zone] = self.least[zone];
-            } else if full(self.most[zone]) {
+            } else if is_at_bound(self.most[zone]) {
                 self.least[zone] = self.most[zone];
             }
         }
@@ -76,40 +92,47 @@ impl ZoneRules {
         if replicas.contains(&joiner) {
             return false;
         }
-        let (from, to) = (self.zone_of(leaver), self.zone_of(joiner));
-        from == to || (self.held(replicas, from) > self.least[from] && self.held(replicas, to) < self.most[to])
+
+        let from = self.zone_of(leaver);
+        let to = self.zone_of(joiner);
+        if from == to {
+            return true;
+        }
+
+        self.count_in_zone(replicas, from) > self.least[from] && self.count_in_zone(replicas, to) < self.most[to]
     }
 
     /// Whether an allowed, incomplete set of replicas can take `joiner` and still be completed.
     pub(crate) fn allow_addition(&self, replicas: &[u16], joiner: u16) -> bool {
-        let to = self.zone_of(joiner);
-        let held = self.held(replicas, to);
-        if replicas.contains(&joiner) || held >= self.most[to] {
+        let zone = self.zone_of(joiner);
+        let in_zone = self.count_in_zone(replicas, zone);
+        if replicas.contains(&joiner) || in_zone >= self.most[zone] {
             return false;
         }
-        // A zone below its minimum has a place reserved. Any other zone must leave the reserved places free.
-        held < self.least[to] || self.reserved(replicas) + replicas.len() < self.width
+
+        // A zone below its minimum has a slot reserved. Any other zone must leave the reserved slots free.
+        in_zone < self.least[zone] || self.reserved_slots(replicas) + replicas.len() < self.width
     }
 
-    fn held(&self, replicas: &[u16], zone: usize) -> usize {
+    fn count_in_zone(&self, replicas: &[u16], zone: usize) -> usize {
         replicas.iter().filter(|&&replica| self.zone_of(replica) == zone).count()
     }
 
-    /// The number of free places that are reserved for zones below their minimum.
-    fn reserved(&self, replicas: &[u16]) -> usize {
-        let all: usize = self.least.iter().sum();
-        let taken: usize = replicas
-            .iter()
-            .enumerate()
-            .filter(|&(i, &replica)| {
-                self.held(&replicas[..i], self.zone_of(replica)) < self.least[self.zone_of(replica)]
-            })
-            .count();
-        all - taken
+    /// The number of replicas that are still needed to bring every zone to its minimum.
+    fn reserved_slots(&self, replicas: &[u16]) -> usize {
+        let mut reserved: usize = self.least.iter().sum();
+        for (slot, &replica) in replicas.iter().enumerate() {
+            let zone = self.zone_of(replica);
+            let counts_towards_minimum = self.count_in_zone(&replicas[..slot], zone) < self.least[zone];
+            if counts_towards_minimum {
+                reserved -= 1;
+            }
+        }
+        reserved
     }
 }
 
-/// The number of partitions that a member should own: from `floor` to `ceil`, which differ by at most one.
+/// The number of partitions that a member should store: from `floor` to `ceil`, which differ by at most one.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Share {
     pub(crate) exact: f64,
@@ -118,7 +141,7 @@ pub(crate) struct Share {
 }
 
 impl Share {
-    fn of(exact: f64) -> Self {
+    fn from_exact(exact: f64) -> Self {
         let floor = (exact + ROUNDING_TOLERANCE).floor() as usize;
         let ceil = (exact - ROUNDING_TOLERANCE).ceil() as usize;
         Self { exact, floor, ceil: ceil.max(floor) }
@@ -135,36 +158,58 @@ impl Share {
     }
 }
 
-/// The share of each member in the `partitions` · width replicas. Shares are proportional to weight, but no node owns a
-/// partition twice and no zone leaves its bounds. What a limit cuts off is spread over the other members by weight.
+/// The share of each member in the `partitions` · width replicas (R3). Shares are proportional to weight, but no node
+/// stores a partition twice and no zone leaves its bounds. What a limit cuts off is spread over the other members by
+/// weight.
+///
+/// A member's share is its weight times a *scale*. The limits leave no simple formula for the scale, so it is found by
+/// bisection: first for the cluster, which decides the total of each zone, and then within each zone.
 pub(crate) fn shares(members: &[Member], rules: &ZoneRules, partitions: usize) -> Vec<Share> {
-    let whole = partitions as f64;
-    let mut weights = vec![Vec::new(); rules.zones()];
-    for (index, member) in members.iter().enumerate() {
-        weights[rules.zone_of[index]].push(f64::from(member.weight));
+    let partitions = partitions as f64;
+    let mut weights_by_zone = vec![Vec::new(); rules.zones()];
+    for (member, &zone) in members.iter().zip(&rules.zone_of) {
+        weights_by_zone[zone].push(f64::from(member.weight));
     }
+
+    // The replicas that a node, a zone and the cluster would store at a given scale.
+    let node_total = |weight: f64, scale: f64| (weight * scale).min(partitions);
+    let unbounded_zone_total =
+        |zone: usize, scale: f64| weights_by_zone[zone].iter().map(|&weight| node_total(weight, scale)).sum::<f64>();
     let zone_total = |zone: usize, scale: f64| {
-        let wanted: f64 = weights[zone].iter().map(|w| (w * scale).min(whole)).sum();
-        wanted.clamp(rules.least[zone] as f64 * whole, rules.most[zone] as f64 * whole)
+        let least = rules.least[zone] as f64 * partitions;
+        let most = rules.most[zone] as f64 * partitions;
+        unbounded_zone_total(zone, scale).clamp(least, most)
     };
-    let all_zones = |scale: f64| (0..rules.zones()).map(|zone| zone_total(zone, scale)).sum();
-    let scale = scale_reaching(rules.width as f64 * whole, whole, all_zones);
-    let scales: Vec<f64> = (0..rules.zones())
-        .map(|zone| {
-            let nodes = |scale: f64| weights[zone].iter().map(|w| (w * scale).min(whole)).sum();
-            scale_reaching(zone_total(zone, scale), whole, nodes)
-        })
-        .collect();
-    let exact = |(index, m): (usize, &Member)| (f64::from(m.weight) * scales[rules.zone_of[index]]).min(whole);
-    members.iter().enumerate().map(exact).map(Share::of).collect()
+    let cluster_total = |scale: f64| (0..rules.zones()).map(|zone| zone_total(zone, scale)).sum();
+
+    let all_replicas = rules.width as f64 * partitions;
+    let cluster_scale = scale_reaching(all_replicas, partitions, cluster_total);
+
+    // A zone that is held at one of its bounds needs a scale of its own, at which its members add up to that bound.
+    let mut zone_scales = Vec::with_capacity(rules.zones());
+    for zone in 0..rules.zones() {
+        let total = zone_total(zone, cluster_scale);
+        zone_scales.push(scale_reaching(total, partitions, |scale| unbounded_zone_total(zone, scale)));
+    }
+
+    let members_with_zones = members.iter().zip(&rules.zone_of);
+    members_with_zones
+        .map(|(member, &zone)| Share::from_exact(node_total(f64::from(member.weight), zone_scales[zone])))
+        .collect()
 }
 
-/// Finds the argument between 0 and `highest` at which a rising function reaches `wanted`.
-fn scale_reaching(wanted: f64, highest: f64, function: impl Fn(f64) -> f64) -> f64 {
-    let (mut low, mut high) = (0.0, highest);
+/// Finds the scale between 0 and `highest` at which the rising function `total_at` reaches `wanted`.
+fn scale_reaching(wanted: f64, highest: f64, total_at: impl Fn(f64) -> f64) -> f64 {
+    let mut low = 0.0;
+    let mut high = highest;
+
     for _ in 0..BISECTION_STEPS {
         let middle = (low + high) / 2.0;
-        if function(middle) < wanted { low = middle } else { high = middle }
+        if total_at(middle) < wanted {
+            low = middle;
+        } else {
+            high = middle;
+        }
     }
     high
 }

@@ -1,5 +1,11 @@
-//! The table of replicas while it is balanced: which nodes hold a partition, which nodes share partitions, and how many
-//! copies an exchange costs.
+//! The working copy of a layout's table, which `assign.rs` fills and `balance.rs` evens out.
+//!
+//! The table has one *row* of replicas for each partition. A *slot* is a position in a row, and nodes are indexes into
+//! the members. An *exchange* gives one node's slot to another node. Where there is a choice, the table keeps two costs
+//! low:
+//!
+//! - *Copies*: a node that was not a replica of the partition at the beginning has to copy its data (R5).
+//! - *Neighbours*: two nodes are neighbours if they share a partition. If both fail, some keys lose their quorum (R7).
 
 use smallvec::SmallVec;
 
@@ -15,33 +21,45 @@ pub(crate) struct Table<'a> {
     shares: Vec<Share>,
     rows: Vec<Replicas>,
     /// The rows at the beginning. Their replicas already hold the data and need no copy.
-    origin: Vec<Replicas>,
+    original_rows: Vec<Replicas>,
     /// Whether exchanges may increase the number of copies.
-    copies_permitted: bool,
-    /// The partitions that each node owns.
+    permits_extra_copies: bool,
+    /// For each node, the partitions of which it is a replica.
     held: Vec<Vec<u16>>,
     /// The number of partitions that nodes a and b share, at index a · members + b.
-    meetings: Vec<u16>,
+    shared_partitions: Vec<u16>,
 }
 
 impl<'a> Table<'a> {
     /// Creates a table that begins with these rows.
     pub(crate) fn new(rules: &'a ZoneRules, shares: Vec<Share>, rows: Vec<Replicas>) -> Self {
-        let nodes = shares.len();
-        let (held, meetings) = (vec![Vec::new(); nodes], vec![0; nodes * nodes]);
-        let empty = vec![Replicas::new(); rows.len()];
-        let mut table = Self { rules, shares, rows: empty, origin: rows, copies_permitted: true, held, meetings };
+        let node_count = shares.len();
+        let mut table = Self {
+            rules,
+            shares,
+            rows: vec![Replicas::new(); rows.len()],
+            original_rows: rows,
+            permits_extra_copies: true,
+            held: vec![Vec::new(); node_count],
+            shared_partitions: vec![0; node_count * node_count],
+        };
+
         for partition in 0..table.rows.len() {
-            for place in 0..table.origin[partition].len() {
-                table.add(partition, table.origin[partition][place]);
+            for slot in 0..table.original_rows[partition].len() {
+                table.add(partition, table.original_rows[partition][slot]);
             }
         }
         table
     }
 
-    /// Sets whether [`balance`](crate::balance::balance) may use exchanges that increase the number of copies.
-    pub(crate) fn permit_copies(&mut self, permitted: bool) {
-        self.copies_permitted = permitted;
+    /// Keeps [`balance`](crate::balance::balance) from using exchanges that increase the number of copies.
+    pub(crate) fn forbid_extra_copies(&mut self) {
+        self.permits_extra_copies = false;
+    }
+
+    /// Lets [`balance`](crate::balance::balance) use every exchange that the zone rules allow. This is the default.
+    pub(crate) fn permit_extra_copies(&mut self) {
+        self.permits_extra_copies = true;
     }
 
     /// Returns the rules and the finished rows.
@@ -49,109 +67,135 @@ impl<'a> Table<'a> {
         (self.rules, self.rows)
     }
 
-    /// Removes replicas that the rules no longer allow together, the nodes with the greatest surplus first. This is only
-    /// necessary when the bounds of the zones have changed.
+    /// Removes replicas that the zone rules no longer allow together, the nodes with the greatest surplus first. This
+    /// is only necessary when the bounds of the zones have changed.
     pub(crate) fn drop_disallowed(&mut self) {
         for partition in 0..self.rows.len() {
             let mut candidates = self.rows[partition].clone();
             candidates.sort_by(|&a, &b| self.surplus(a).total_cmp(&self.surplus(b)));
+
             let mut kept = Replicas::new();
             for node in candidates {
-                if self.rules.allow_addition(&kept, node) { kept.push(node) } else { self.remove(partition, node) }
+                if self.rules.allow_addition(&kept, node) {
+                    kept.push(node);
+                } else {
+                    self.remove(partition, node);
+                }
             }
         }
     }
 
-    /// Fills the free places of all rows. `previous` holds the places of the replicas that stayed.
-    pub(crate) fn refill(&mut self, previous: &[Vec<Option<u16>>]) {
-        // Neighbouring partitions tend to have the same replicas, and so the same candidates for a free place. In a
-        // scattered order, one group does not use up the nodes that another group needs. The number of partitions is a
-        // power of two, so an odd stride visits each of them once.
-        let stride = (self.rows.len() * 5 / 8) | 1;
-        for turn in 0..self.rows.len() {
-            let partition = turn * stride % self.rows.len();
+    /// Fills the free slots of all rows. `previous` has the rows before the change, with `None` for a node that left.
+    pub(crate) fn fill_free_slots(&mut self, previous: &[Vec<Option<u16>>]) {
+        // Consecutive partitions tend to have the same replicas, and so the same candidates for a free slot. They are
+        // visited in a scattered order, so that one run of them does not use up the nodes that another run needs. The
+        // number of partitions is a power of two, so an odd stride visits each of them once.
+        let partitions = self.rows.len();
+        let stride = (partitions * 5 / 8) | 1;
+        for step in 0..partitions {
+            let partition = step * stride % partitions;
             while self.rows[partition].len() < self.rules.width() {
                 let node = self.best_addition(partition);
                 self.add(partition, node);
             }
         }
-        for (row, previous) in self.rows.iter_mut().zip(previous) {
-            restore_places(row, previous);
+
+        for (row, previous_row) in self.rows.iter_mut().zip(previous) {
+            restore_slots(row, previous_row);
         }
     }
 
-    /// Chooses the node for a free place: a node below its share, then the one that adds the fewest neighbours, then
-    /// the one that is furthest below its exact share.
+    /// Chooses the node for a free slot. It prefers a node below its share, then the one that adds the fewest
+    /// neighbours, then the one that is furthest below its exact share.
     fn best_addition(&self, partition: usize) -> u16 {
         let nodes = 0..self.shares.len() as u16;
         let allowed = nodes.filter(|&node| self.rules.allow_addition(&self.rows[partition], node));
-        let rank = |node: u16| {
-            let share = &self.shares[usize::from(node)];
-            let load = self.load(node);
-            let satisfied = usize::from(load >= share.floor) + usize::from(load >= share.ceil);
-            (satisfied, self.new_neighbours(partition, None, node))
-        };
+
+        let rank = |node: u16| (self.bounds_reached(node), self.new_neighbours(partition, None, node));
         allowed
             .min_by(|&a, &b| rank(a).cmp(&rank(b)).then(self.surplus(a).total_cmp(&self.surplus(b))))
-            .expect("invariant: an allowed set of owners can be completed")
+            .expect("invariant: an allowed set of replicas can be completed")
     }
 
+    /// 0 if the node holds less than the floor of its share, 2 if it has reached the ceiling, and 1 in between.
+    fn bounds_reached(&self, node: u16) -> usize {
+        let share = &self.shares[usize::from(node)];
+        let load = self.load(node);
+        usize::from(load >= share.floor) + usize::from(load >= share.ceil)
+    }
+
+    /// How many partitions the node holds beyond its exact share. Negative if it holds fewer.
     fn surplus(&self, node: u16) -> f64 {
         self.load(node) as f64 - self.shares[usize::from(node)].exact
     }
 
+    /// Appends a replica to the partition's row.
     fn add(&mut self, partition: usize, replica: u16) {
-        self.count_meetings(partition, replica, |count| *count += 1);
+        self.update_shared_partitions(partition, replica, |count| *count += 1);
         self.rows[partition].push(replica);
         self.held[usize::from(replica)].push(partition as u16);
     }
 
     fn remove(&mut self, partition: usize, replica: u16) {
         self.rows[partition].retain(|node| *node != replica);
-        self.count_meetings(partition, replica, |count| *count -= 1);
+        self.update_shared_partitions(partition, replica, |count| *count -= 1);
         self.held[usize::from(replica)].retain(|&held| usize::from(held) != partition);
     }
 
-    /// Changes the counts of partitions shared by `node` and the partition's replicas. `node` must not be one of them.
-    fn count_meetings(&mut self, partition: usize, node: u16, change: fn(&mut u16)) {
-        let (nodes, node) = (self.shares.len(), usize::from(node));
-        for other in self.rows[partition].iter().map(|&other| usize::from(other)) {
-            change(&mut self.meetings[node * nodes + other]);
-            change(&mut self.meetings[other * nodes + node]);
+    /// Changes the count of partitions that `node` shares with each replica of `partition`. `node` must not be one of
+    /// those replicas.
+    fn update_shared_partitions(&mut self, partition: usize, node: u16, change: fn(&mut u16)) {
+        let node_count = self.shares.len();
+        let node = usize::from(node);
+
+        for &other in &self.rows[partition] {
+            let other = usize::from(other);
+            change(&mut self.shared_partitions[node * node_count + other]);
+            change(&mut self.shared_partitions[other * node_count + node]);
         }
     }
 
-    fn permits(&self, partition: u16, from: u16, to: u16) -> bool {
-        (self.copies_permitted || self.copies(partition, from, to) <= 0)
-            && self.rules.allow_exchange(&self.rows[usize::from(partition)], from, to)
+    /// Whether `to` may replace `from` as a replica of the partition.
+    fn permits_exchange(&self, partition: u16, from: u16, to: u16) -> bool {
+        if !self.permits_extra_copies && self.added_copies(partition, from, to) > 0 {
+            return false;
+        }
+
+        self.rules.allow_exchange(&self.rows[usize::from(partition)], from, to)
     }
 
     /// The number of copies that this exchange adds: −1, 0 or 1.
-    fn copies(&self, partition: u16, from: u16, to: u16) -> i8 {
-        let origin = &self.origin[usize::from(partition)];
-        i8::from(!origin.contains(&to)) - i8::from(!origin.contains(&from))
+    fn added_copies(&self, partition: u16, from: u16, to: u16) -> i8 {
+        let needs_copy = |node: u16| !self.original_rows[usize::from(partition)].contains(&node);
+        i8::from(needs_copy(to)) - i8::from(needs_copy(from))
     }
 
-    /// The number of the partition's replicas, without `but`, that do not share a partition with `node` yet.
-    fn new_neighbours(&self, partition: usize, but: Option<u16>, node: u16) -> usize {
-        let meets = &self.meetings[usize::from(node) * self.shares.len()..][..self.shares.len()];
-        let others = self.rows[partition].iter().filter(|&&other| Some(other) != but);
-        others.filter(|&&other| meets[usize::from(other)] == 0).count()
+    /// The number of neighbours that `node` gains if it becomes a replica of the partition, in place of `replaced`.
+    fn new_neighbours(&self, partition: usize, replaced: Option<u16>, node: u16) -> usize {
+        let node_count = self.shares.len();
+        let shared_with = &self.shared_partitions[usize::from(node) * node_count..][..node_count];
+
+        let staying = self.rows[partition].iter().filter(|&&other| Some(other) != replaced);
+        staying.filter(|&&other| shared_with[usize::from(other)] == 0).count()
     }
 }
 
-/// Puts the replicas that stayed back into their previous places, and the new replicas into the gaps. If the number of
+/// Puts the replicas that stayed back into their previous slots, and the new replicas into the gaps. If the number of
 /// replicas has changed, only the order of the replicas that stayed is kept.
-fn restore_places(row: &mut Replicas, previous: &[Option<u16>]) {
+fn restore_slots(row: &mut Replicas, previous: &[Option<u16>]) {
     if row.len() != previous.len() {
-        row.sort_by_key(|node| previous.iter().position(|place| *place == Some(*node)).unwrap_or(previous.len()));
+        let previous_slot = |node: u16| previous.iter().position(|replica| *replica == Some(node));
+        row.sort_by_key(|&node| previous_slot(node).unwrap_or(previous.len()));
         return;
     }
-    let stayed = |node: &u16| previous.contains(&Some(*node));
-    let (now, mut new) = (row.clone(), row.clone().into_iter().filter(|node| !stayed(node)));
-    for (place, before) in row.iter_mut().zip(previous) {
-        let before = before.filter(|node| now.contains(node));
-        *place = before.or_else(|| new.next()).expect("invariant: as many new owners as gaps");
+
+    let replicas = row.clone();
+    let mut newcomers = replicas.iter().copied().filter(|&node| !previous.contains(&Some(node)));
+    for (slot, &previous_replica) in row.iter_mut().zip(previous) {
+        *slot = match previous_replica {
+            Some(node) if replicas.contains(&node) => node,
+            _ => newcomers.next().expect("invariant: as many new replicas as gaps"),
+        };
     }
 }
 
@@ -164,24 +208,31 @@ impl UnitExchange for Table<'_> {
         self.held[usize::from(node)].len()
     }
 
-    fn possible(&self, from: u16, to: u16) -> bool {
-        self.held[usize::from(from)].iter().any(|&p| self.permits(p, from, to))
+    fn can_hand_over(&self, from: u16, to: u16) -> bool {
+        self.held[usize::from(from)].iter().any(|&partition| self.permits_exchange(partition, from, to))
     }
 
     /// Chooses the partition that adds the fewest copies, then the fewest neighbours.
-    fn best(&self, from: u16, to: u16) -> Option<u16> {
+    fn best_partition(&self, from: u16, to: u16) -> Option<u16> {
         let held = self.held[usize::from(from)].iter().copied();
-        held.filter(|&p| self.permits(p, from, to))
-            .min_by_key(|&p| (self.copies(p, from, to), self.new_neighbours(p.into(), Some(from), to), p))
+        let permitted = held.filter(|&partition| self.permits_exchange(partition, from, to));
+
+        permitted.min_by_key(|&partition| {
+            let copies = self.added_copies(partition, from, to);
+            let neighbours = self.new_neighbours(partition.into(), Some(from), to);
+            (copies, neighbours, partition)
+        })
     }
 
     fn hand_over(&mut self, partition: u16, from: u16, to: u16) {
-        let index = usize::from(partition);
-        let place = self.rows[index].iter().position(|&replica| replica == from);
-        self.remove(index, from);
-        self.add(index, to);
-        if let Some(place) = place {
-            self.rows[index][place..].rotate_right(1);
+        let partition = usize::from(partition);
+        let slot = self.rows[partition].iter().position(|&replica| replica == from);
+        self.remove(partition, from);
+        self.add(partition, to);
+
+        // `to` is now last in the row. Move it into the slot that `from` had.
+        if let Some(slot) = slot {
+            self.rows[partition][slot..].rotate_right(1);
         }
     }
 }

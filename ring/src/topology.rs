@@ -1,4 +1,12 @@
-//! The topology: who the members are, who decides on the next topology, and how partitions change hands.
+//! The topology: the members, the voters, and the replicas of each partition.
+//!
+//! The voters decide each new topology by consensus, and every member then *installs* it. This file has the type and
+//! its accessors. Start with `topology/advance.rs` to see how the next topology is computed, or with
+//! `topology/placement.rs` to see how a request uses one.
+//!
+//! After a change of members, a topology has two layouts, `current` and `next`. Each partition whose replicas differ
+//! between them moves on its own, through the four [phases](Phase). A new replica, the *receiver*, copies the data from
+//! old replicas, its *sources*. Meanwhile a write needs a quorum of both sets of replicas, so that no read misses it.
 
 mod advance;
 mod changes;
@@ -40,12 +48,12 @@ use crate::layout::{Layout, Member};
 use crate::regions::{Places, region_of};
 use resize::Resizes;
 
-/// What a member may do.
+/// Whether a member stays in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
-    /// The member owns its share.
+    /// The member stores its share of the partitions.
     Normal,
-    /// The member hands over what it owns, and then leaves the cluster.
+    /// The member passes its partitions to others, and then leaves the cluster.
     Leaving,
     /// The member was declared lost, with its data. It may not serve any more. Its node can join again under a new id.
     Lost,
@@ -58,11 +66,11 @@ pub struct TopologyMember {
     pub id: NodeId,
     /// The node's name, 1 to 255 bytes. No other member has it, except lost ones.
     pub name: String,
-    /// Failure domain with its [region](crate::regions), 1 to 255 bytes.
+    /// The node's zone, prefixed with its [region](crate::regions) if it has one, 1 to 255 bytes.
     pub zone: String,
     /// Relative share of the data, 1 to 1,000.
     pub weight: u32,
-    /// What the member may do.
+    /// Whether the member stays in the cluster.
     pub role: Role,
 }
 
@@ -75,7 +83,7 @@ impl TopologyMember {
         region_of(&self.zone)
     }
 
-    fn in_layout(&self) -> Member {
+    fn to_layout_member(&self) -> Member {
         Member { id: self.id, zone: self.zone.clone(), weight: self.weight }
     }
 
@@ -84,90 +92,107 @@ impl TopologyMember {
     }
 }
 
-/// How far a partition has moved from the replicas in the current layout (O) to those in the next one (O′).
+/// How far a partition has moved from its old replicas, in the current layout, to its new replicas, in the next one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Phase {
-    /// O serves the partition.
+    /// The old replicas serve the partition.
     Old,
-    /// Writes go to O and O′, reads to O. The receivers copy the data.
+    /// Writes go to both sets, and reads to the old replicas. The receivers copy the data.
     Filling,
-    /// Writes go to O and O′, reads to O′. The sources learn that they are no replicas any more.
+    /// Writes go to both sets, and reads to the new replicas. The sources learn that they are no longer replicas.
     Filled,
-    /// O′ serves the partition.
+    /// The new replicas serve the partition.
     New,
 }
 
 /// One decision of a cluster about itself: its members, and the replicas of each partition. The voters of a topology
-/// decide on the next one, which [`advance`](Self::advance) computes. `docs/internals/ring.md` explains how partitions move.
+/// decide on the next one, which [`advance`](Self::advance) computes. `docs/internals/ring.md` explains how
+/// partitions move.
 ///
 /// A topology is immutable. Its serialised form is checked when it is read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "stored::StoredTopology", into = "stored::StoredTopology")]
 pub struct Topology {
     epoch: Epoch,
+    /// The random id of the last recovery from the loss of the voters, or 0.
     recovery_id: u64,
     /// Sorted by id.
     voters: Vec<NodeId>,
     /// Sorted by id.
     members: Vec<TopologyMember>,
-    /// The N that the table is to have. `current` can have another while partitions move.
+    /// The N that the layout is to have: the greatest N of all buckets. `current` can have another while partitions
+    /// move.
     n: ReplicationFactor,
+    /// The layout that partitions move away from, or the only one.
     current: Arc<Layout>,
+    /// The layout that partitions move to.
     next: Option<Arc<Layout>>,
     /// The phase of each partition. Empty while nothing moves.
     phases: Vec<Phase>,
-    /// Partitions in `Filled` that are `New` for buckets with up to this N (T11).
+    /// Partitions that are stuck in `Filled` because a region is unreachable. Buckets with up to the given N have no
+    /// replicas in that region, so for them the partition is already `New` (T11).
     ahead: BTreeMap<PartitionId, ReplicationFactor>,
-    /// For each partition, the epoch that last changed who serves it.
+    /// For each partition, its fence: the epoch that last changed who serves it. Replicas refuse requests that were
+    /// planned with an earlier epoch.
     since: Vec<Epoch>,
-    /// Who requested the change of the members that this decision made. Empty if it made none.
+    /// Who requested the membership change that this decision made. Empty if it made none.
     requested_by: String,
+    /// The buckets whose N has been changed, or is changing.
     resizes: Resizes,
     version: ClusterVersion,
+    /// The members that have gone most recently.
     former: FormerMembers,
+    /// The replica slots of each region.
     places: Places,
+    /// The recoveries that may have lost acknowledged writes.
     losses: Losses,
     compatibility: Compatibility,
 }
 
 impl Topology {
-    /// Creates the founding topology, epoch 1. The order of `members` does not matter, and all of them become normal.
+    /// Creates the first topology of a cluster, with epoch 1. The order of `members` does not matter, and all of them
+    /// get the role [`Role::Normal`].
     pub fn bootstrap(
         members: Vec<TopologyMember>,
         partitions: PartitionCount,
         n: ReplicationFactor,
     ) -> Result<Self, TopologyError> {
-        let layout = Layout::bootstrap(members.iter().map(TopologyMember::in_layout).collect(), partitions, n)?;
+        let layout_members = members.iter().map(TopologyMember::to_layout_member).collect();
+        let layout = Layout::bootstrap(layout_members, partitions, n)?;
         Self::bootstrap_with(members, Arc::new(layout))
     }
 
-    /// Like [`found`](Self::bootstrap), for a cluster that has its layout already.
+    /// Like [`bootstrap`](Self::bootstrap), for a cluster that has its layout already.
     pub fn bootstrap_with(mut members: Vec<TopologyMember>, layout: Arc<Layout>) -> Result<Self, TopologyError> {
-        members.sort_by_key(|m| m.id);
-        members.iter_mut().for_each(|m| m.role = Role::Normal);
-        let first = Self::first(members, layout);
-        first.check_places()?;
-        first.checked()
+        members.sort_by_key(|member| member.id);
+        for member in &mut members {
+            member.role = Role::Normal;
+        }
+
+        let topology = Self::initial(members, layout);
+        topology.check_places()?;
+        topology.checked()
     }
 
     /// Creates a topology whose members never change, with this layout. The members are named after their ids.
     pub fn fixed(layout: Arc<Layout>) -> Self {
-        let member = |m: &Member| TopologyMember {
-            id: m.id,
-            name: m.id.to_string(),
-            zone: m.zone.clone(),
-            weight: m.weight,
+        let members = layout.members().iter().map(|member| TopologyMember {
+            id: member.id,
+            name: member.id.to_string(),
+            zone: member.zone.clone(),
+            weight: member.weight,
             role: Role::Normal,
-        };
-        Self::first(layout.members().iter().map(member).collect(), layout)
+        });
+        Self::initial(members.collect(), layout)
     }
 
-    fn first(members: Vec<TopologyMember>, layout: Arc<Layout>) -> Self {
-        let mut first = Self {
+    /// Creates the topology with epoch 1, without checking it.
+    fn initial(members: Vec<TopologyMember>, layout: Arc<Layout>) -> Self {
+        let mut topology = Self {
             epoch: Epoch(1),
             recovery_id: 0,
             voters: Vec::new(),
-            places: Places::dealt(layout.members(), layout.n()),
+            places: Places::initial(layout.members(), layout.n()),
             members,
             n: layout.n(),
             next: None,
@@ -182,14 +207,18 @@ impl Topology {
             losses: Losses::new(),
             compatibility: Compatibility::Current,
         };
-        first.choose_voters(&BTreeSet::new());
-        first
+
+        topology.choose_voters(&BTreeSet::new());
+        topology
     }
 
-    /// Returns the same topology with the next epoch. A node whose disk may lack votes proposes it, because it votes
-    /// again once it knows a newer decision. `None` if there is no higher epoch.
+    /// Returns the same topology with the next epoch. `None` if there is no higher epoch.
+    ///
+    /// A node whose disk may have lost votes proposes such a topology, because it may vote again once it knows a newer
+    /// decision.
     pub fn renewed(&self) -> Option<Self> {
-        Some(Self { epoch: self.epoch.next_version()?, requested_by: String::new(), ..self.clone() })
+        let epoch = self.epoch.next_version()?;
+        Some(Self { epoch, requested_by: String::new(), ..self.clone() })
     }
 
     /// The formats and features that the members may use.
@@ -197,7 +226,7 @@ impl Topology {
         self.version
     }
 
-    /// Sets the cluster version of a topology that is being founded or decoded.
+    /// Sets the cluster version of a topology that is being bootstrapped or decoded.
     pub fn set_cluster_version(&mut self, version: ClusterVersion) {
         self.version = version;
     }
@@ -212,7 +241,7 @@ impl Topology {
         self.recovery_id
     }
 
-    /// Who requested the change of the members that this decision made, for people. Empty if it made none.
+    /// Who requested the membership change that this decision made, for display. Empty if it made none.
     pub fn requested_by(&self) -> &str {
         &self.requested_by
     }
@@ -228,22 +257,23 @@ impl Topology {
         &self.voters
     }
 
-    /// All members, sorted by id. Members that leave or were lost are included at least while they own a partition.
+    /// All members, sorted by id. Members that leave or were lost are included at least while they are replicas.
     pub fn members(&self) -> &[TopologyMember] {
         &self.members
     }
 
-    /// The place of a node among the replicas that reads of each partition ask. `None` if it is no replica.
+    /// For each partition, the node's slot among the replicas that reads ask. `None` where it is not such a replica.
     pub fn places_of(&self, node: NodeId) -> impl Iterator<Item = (PartitionId, Option<u8>)> + '_ {
         self.partitions().map(move |partition| (partition, self.place_of(partition, node)))
     }
 
     /// The member with this id.
     pub fn member(&self, id: NodeId) -> Option<&TopologyMember> {
-        self.members.binary_search_by_key(&id, |m| m.id).ok().map(|index| &self.members[index])
+        let index = self.members.binary_search_by_key(&id, |member| member.id).ok()?;
+        Some(&self.members[index])
     }
 
-    /// The N of the table: the greatest N that a bucket can have.
+    /// The N of the layout, which is the greatest N that a bucket can have.
     pub fn n(&self) -> ReplicationFactor {
         self.n
     }
@@ -271,38 +301,55 @@ impl Topology {
         self.phases.get(usize::from(partition.0)).copied().unwrap_or(Phase::Old)
     }
 
-    /// The phase for the buckets with this N.
+    /// The phase of a partition for the buckets with this N.
     fn phase_for(&self, partition: PartitionId, n: Replication) -> Phase {
-        let is_ahead = || self.ahead.get(&partition).is_some_and(|most| n.before.max(n.after) <= *most);
-        match self.phase(partition) {
-            Phase::Filled if is_ahead() => Phase::New,
-            phase => phase,
+        let phase = self.phase(partition);
+        if phase == Phase::Filled
+            && let Some(&ahead_up_to) = self.ahead.get(&partition)
+            && n.before.max(n.after) <= ahead_up_to
+        {
+            return Phase::New;
         }
+
+        phase
     }
 
-    /// The replicas before and after the move, in the order of the tables. Both are equal if the partition stays.
-    fn replicas(&self, partition: PartitionId) -> (&[NodeId], &[NodeId]) {
+    fn set_phase(&mut self, partition: PartitionId, phase: Phase) {
+        self.phases[usize::from(partition.0)] = phase;
+    }
+
+    /// The replicas before and after the move, in the order of the layouts. Both are equal if the partition stays.
+    fn old_and_new_replicas(&self, partition: PartitionId) -> (&[NodeId], &[NodeId]) {
         (self.current.replicas(partition), self.goal().replicas(partition))
     }
 
     fn has_role(&self, id: NodeId, role: Role) -> bool {
-        self.member(id).is_some_and(|m| m.role == role)
+        self.member(id).is_some_and(|member| member.role == role)
     }
 
-    /// The replicas that a read of the partition asks, and the others that a write needs as well.
-    fn rule(&self, partition: PartitionId) -> (&[NodeId], &[NodeId]) {
-        let (old, new) = self.replicas(partition);
+    /// The replicas that serve a partition in its present phase.
+    fn serving_replicas(&self, partition: PartitionId) -> ServingReplicas<'_> {
+        let (old, new) = self.old_and_new_replicas(partition);
         match self.phase(partition) {
-            Phase::Old => (old, &[]),
-            Phase::Filling => (old, new),
-            Phase::Filled => (new, old),
-            Phase::New => (new, &[]),
+            Phase::Old => ServingReplicas { read: old, write_only: &[] },
+            Phase::Filling => ServingReplicas { read: old, write_only: new },
+            Phase::Filled => ServingReplicas { read: new, write_only: old },
+            Phase::New => ServingReplicas { read: new, write_only: &[] },
         }
     }
 
-    /// The replicas that requests use at present: O, O′ or both.
+    /// The replicas that requests use at present: the old ones, the new ones, or both. A node can appear twice.
     fn replicas_in_force(&self, partition: PartitionId) -> impl Iterator<Item = NodeId> + '_ {
-        let (read, other) = self.rule(partition);
-        read.iter().chain(other).copied()
+        let ServingReplicas { read, write_only } = self.serving_replicas(partition);
+        read.iter().chain(write_only).copied()
     }
+}
+
+/// The sets of replicas that serve a partition in one phase.
+#[derive(PartialEq, Eq)]
+struct ServingReplicas<'a> {
+    /// The set that reads ask. Writes need it too.
+    read: &'a [NodeId],
+    /// The second set that writes need during a move. Empty at other times.
+    write_only: &'a [NodeId],
 }

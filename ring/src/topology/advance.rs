@@ -1,11 +1,24 @@
-//! The next decision: one step of all moves.
+//! Computes the next topology: it applies the requested changes, and takes every move one step further.
+//!
+//! Members report their progress to one voter, the *driver*. The driver collects the reports into [`Facts`], calls
+//! [`Topology::advance`], and proposes the result to the voters. It keeps no state of its own, so any other voter can
+//! take over.
+//!
+//! A partition moves from its old replicas to its new ones in four [phases](Phase). Each new replica, a *receiver*,
+//! copies the data from old replicas, its *sources*. A receiver and its sources make up a [`Handover`].
+//!
+//! 1. `Old` becomes `Filling` when the receivers and sources are up, and the receivers have room for another copy.
+//! 2. `Filling` becomes `Filled` when every receiver has a complete copy.
+//! 3. `Filled` becomes `New` when every source has installed the topology in which the partition became `Filled`.
+//!
+//! A *resize*, which changes the N of a bucket, uses the same phases (`resize.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::changes::Change;
-use super::plan::in_order;
+use super::plan::departures_last;
 use super::{Handover, Phase, Replication, Role, Topology, TopologyMember};
 use crate::ids::{Epoch, NodeId, PartitionId, ReplicationFactor};
 
@@ -18,20 +31,22 @@ pub struct Facts {
     pub requested_by: String,
     /// The members that are down.
     pub down: BTreeSet<NodeId>,
-    /// For each member the topology that it has installed: it refuses operations that were planned with older ones, and
-    /// has carried out those that it accepted before. A member receives partitions only once it is listed here.
+    /// For each member, the epoch of the topology that it has installed. The member refuses operations that were
+    /// planned with older topologies, and has finished the ones that it accepted before. A member receives partitions
+    /// only once it is listed here.
     pub installed: BTreeMap<NodeId, Epoch>,
-    /// The leaving members that have hints, or still take some.
+    /// The leaving members that have hints, or still accept new ones.
     pub with_hints: BTreeSet<NodeId>,
-    /// The copies that are complete.
+    /// The copies of partitions that receivers have completed.
     pub complete: BTreeSet<Copied>,
-    /// The buckets that may need a resize: the N with which each began, and the N that it is to have.
+    /// The buckets that may need a resize. `before` is the N with which each was created, and `after` the requested N.
     pub factors: BTreeMap<String, Replication>,
-    /// Those of them that began with the [default](super::FirstN::Default), if that has ever changed.
+    /// The buckets in `factors` that were created with the [default N](super::FirstN::Default), if the default has ever
+    /// changed.
     pub began_with_default: BTreeSet<String>,
-    /// Every N that a bucket has. No change may give up most of its replicas.
+    /// Every N that a bucket has. No change may give up a majority of a key's replicas in any such bucket.
     pub factors_in_force: BTreeSet<ReplicationFactor>,
-    /// For each member the [resize](Topology::shedding) whose rows it has removed.
+    /// For each member, the [resize](Topology::shedding) after which it has removed the rows that it no longer stores.
     pub shed: BTreeMap<NodeId, Epoch>,
 }
 
@@ -49,22 +64,31 @@ pub struct Copied {
 }
 
 impl Facts {
-    /// Whether the nodes that a handover needs are up.
-    fn permit(&self, handover: &Handover) -> bool {
+    /// Whether the receiver and all sources of a handover are up.
+    fn are_all_up(&self, handover: &Handover) -> bool {
         !self.down.contains(&handover.receiver) && handover.sources.iter().all(|source| !self.down.contains(source))
     }
 
+    /// Whether all these nodes have installed the topology with this epoch, or a later one.
     fn have_installed(&self, nodes: &[NodeId], epoch: Epoch) -> bool {
         nodes.iter().all(|node| self.installed.get(node).is_some_and(|installed| *installed >= epoch))
     }
 }
 
+/// A number of partitions for each receiver.
+type CountsByReceiver = BTreeMap<NodeId, usize>;
+
+/// For each partition that a receiver has in `Filled`, it may have this many in `Filling`. Partitions in `Filled` were
+/// copied a moment ago, so their number shows how fast the receiver is.
+const FILLING_PER_FILLED: usize = 4;
+
 impl Topology {
-    /// The usual number of partitions in `Filling` with the same receiver. It copies fewer at a time. The others wait, so
-    /// that it has something to do while the voters decide on those that it has copied.
+    /// The usual limit on the partitions in `Filling` with the same receiver. The receiver copies fewer at a time. The
+    /// rest are queued, so that it has something to do while the voters decide on the ones that it has copied.
     pub const FILLING_USUAL: usize = 32;
-    /// A fast receiver gets four partitions for each of its own in `Filled`, and at most this many. A slow one should not
-    /// have so many, because their writes go to one more node.
+
+    /// The limit for a fast receiver. A slow one should not have so many partitions in `Filling`, because their writes
+    /// go to one more node.
     pub const FILLING_MAX: usize = 128;
 
     /// Computes the topology that the voters should decide on next. Returns `None` if these facts change nothing.
@@ -72,124 +96,194 @@ impl Topology {
     /// The result depends only on this topology and the facts. Repeated with new facts, it ends in a topology without
     /// moves whose layout has the invariants R1 to R8.
     pub fn advance(&self, facts: &Facts) -> Option<Self> {
-        let is_at_rest = !self.is_changing() && !self.is_resize_due(facts) && !self.are_voters_due(&facts.down);
+        let is_at_rest = !self.is_changing() && !self.is_resize_due(facts) && !self.should_voters_move(&facts.down);
         if facts.changes.is_empty() && is_at_rest {
             return None;
         }
+
+        // Carry out what has been requested.
         let mut new = self.clone();
-        new.change_members(facts);
-        let has_other_members = new.members != self.members || new.places != self.places;
-        if has_other_members || new.n != self.n {
+        new.apply_requested_changes(facts);
+        let is_membership_changed = !new.has_same_membership(self);
+        if is_membership_changed || new.n != self.n {
             new.plan_moves();
         }
         new.withdraw_resize(facts);
+
+        // Record the progress of the moves that are under way.
         new.end_phases(facts);
-        if new.needs_plan() {
+        if new.needs_new_plan() {
             new.plan_moves();
         }
         new.end_resize(facts);
+
+        // Start further moves.
         if new.is_resize_due(facts) {
             new.begin_resize(facts);
         }
         new.begin_moves(facts);
-        if has_other_members || new.are_voters_due(&facts.down) {
+
+        if is_membership_changed || new.should_voters_move(&facts.down) {
             new.choose_voters(&facts.down);
         }
-        // A member that leaves must know that it was asked to, and not removed, before it is none any more. It also stays
-        // while it has hints or is down, because its hints may be the only copies of writes.
-        let may_have_hints = |id: &NodeId| facts.down.contains(id) || facts.with_hints.contains(id);
-        let knows = |id: &NodeId| self.has_role(*id, Role::Leaving) && facts.have_installed(&[*id], self.epoch);
-        new.release_members(|member| member.role == Role::Lost || !may_have_hints(&member.id) && knows(&member.id));
+        new.release_members(|member| self.may_release(member, facts));
+
         if new == *self {
             return None;
         }
-        let is_same = new.members == self.members && new.places == self.places;
-        new.requested_by = if is_same { String::new() } else { facts.requested_by.clone() };
-        Some(new.decided_after(self, self.epoch.next_version()?))
+
+        new.requested_by = if new.has_same_membership(self) { String::new() } else { facts.requested_by.clone() };
+        let epoch = self.epoch.next_version()?;
+        Some(new.with_epoch_and_fences(self, epoch))
+    }
+
+    /// Whether both topologies have the same members, and the same replica slots for each region.
+    fn has_same_membership(&self, other: &Self) -> bool {
+        self.members == other.members && self.places == other.places
+    }
+
+    /// Whether the topology after this one may drop a leaving or lost member that is no longer a replica.
+    fn may_release(&self, member: &TopologyMember, facts: &Facts) -> bool {
+        if member.role == Role::Lost {
+            return true;
+        }
+
+        // A leaving member's hints may be the only copies of some writes. One that is down may have hints too.
+        if facts.down.contains(&member.id) || facts.with_hints.contains(&member.id) {
+            return false;
+        }
+
+        // The member must first learn that it was asked to leave. Otherwise it would conclude that it was removed.
+        self.has_role(member.id, Role::Leaving) && facts.have_installed(&[member.id], self.epoch)
     }
 
     /// Carries out the requested changes that are allowed.
-    fn change_members(&mut self, facts: &Facts) {
-        let is_due = |topology: &Self, change: &Change| match change {
-            Change::Regions(places) => topology.check_reach(places, &facts.down).is_ok(),
-            Change::Remove(id) | Change::Replace { lost: id, .. } => facts.down.contains(id),
-            _ => true,
-        };
-        for change in in_order(&facts.changes) {
-            if is_due(self, change) {
+    fn apply_requested_changes(&mut self, facts: &Facts) {
+        for change in departures_last(&facts.changes) {
+            let is_possible_now = match change {
+                Change::Regions(places) => self.check_reach(places, &facts.down).is_ok(),
+                Change::Remove(id) | Change::Replace { lost: id, .. } => facts.down.contains(id),
+                _ => true,
+            };
+
+            if is_possible_now && self.check_majorities([], change, &facts.factors_in_force).is_ok() {
                 // A refused change changes nothing.
-                _ = self.check_majorities([], change, &facts.factors_in_force).and_then(|()| self.apply(change));
+                _ = self.apply(change);
             }
         }
     }
 
-    /// Ends each phase whose condition holds. A partition whose source or receiver went down while it was copied goes
-    /// back to `Old`: its writes no longer depend on the receiver, and others can be copied in its place.
+    /// Takes each partition out of `Filling` or `Filled` if the facts allow it.
     fn end_phases(&mut self, facts: &Facts) {
         for partition in self.partitions() {
-            let (phase, since) = (self.phase(partition), self.since[usize::from(partition.0)]);
-            if !matches!(phase, Phase::Filling | Phase::Filled) {
-                continue;
+            match self.phase(partition) {
+                Phase::Filling => self.try_end_filling(partition, facts),
+                Phase::Filled => self.try_end_filled(partition, facts),
+                Phase::Old | Phase::New => {}
             }
-            let handovers = self.least_handovers(partition);
-            let copied = |h: &Handover| facts.complete.contains(&Copied { receiver: h.receiver, partition, since });
-            let knows = |h: &Handover| facts.have_installed(&h.sources, since);
-            let next = match phase {
-                Phase::Filling if !handovers.iter().all(|h| facts.permit(h)) => Phase::Old,
-                Phase::Filling if handovers.iter().all(copied) => Phase::Filled,
-                Phase::Filled if self.handovers(partition).iter().all(knows) => {
-                    self.ahead.remove(&partition);
-                    Phase::New
-                }
-                Phase::Filled if handovers.iter().all(knows) && !self.ahead.contains_key(&partition) => {
-                    self.ahead.extend(self.n_without_absent(partition, &facts.down).map(|n| (partition, n)));
-                    Phase::Filled
-                }
-                unchanged => unchanged,
-            };
-            self.phases[usize::from(partition.0)] = next;
         }
     }
 
-    /// Whether all moves have ended, or one has ended at a node that leaves or was lost in the meantime.
-    fn needs_plan(&self) -> bool {
-        let normal = |replica: &NodeId| self.has_role(*replica, Role::Normal);
-        let ended = |partition| self.phase(partition) == Phase::New;
-        let misplaced = |partition| ended(partition) && !self.replicas(partition).1.iter().all(normal);
-        self.next.is_some()
-            && (self.partitions().all(|p| ended(p) || !self.moves(p)) || self.partitions().any(misplaced))
+    fn try_end_filling(&mut self, partition: PartitionId, facts: &Facts) {
+        let handovers = self.essential_handovers(partition);
+
+        // If a source or receiver has gone down, the partition goes back to `Old`. Its writes then no longer depend on
+        // the receiver, and other partitions can be copied instead.
+        if !handovers.iter().all(|handover| facts.are_all_up(handover)) {
+            self.set_phase(partition, Phase::Old);
+            return;
+        }
+
+        let since = self.since[usize::from(partition.0)];
+        let has_complete_copy = |receiver| facts.complete.contains(&Copied { receiver, partition, since });
+        if handovers.iter().all(|handover| has_complete_copy(handover.receiver)) {
+            self.set_phase(partition, Phase::Filled);
+        }
     }
 
-    /// Lets partitions leave `Old`, as many as their receivers may copy at a time.
+    /// Ends `Filled` once the sources have installed that phase. Until then they could still answer reads, so writes
+    /// must continue to reach them.
+    fn try_end_filled(&mut self, partition: PartitionId, facts: &Facts) {
+        let since = self.since[usize::from(partition.0)];
+        let have_sources_installed =
+            |handovers: &[Handover]| handovers.iter().all(|handover| facts.have_installed(&handover.sources, since));
+
+        if have_sources_installed(&self.handovers(partition)) {
+            self.ahead.remove(&partition);
+            self.set_phase(partition, Phase::New);
+            return;
+        }
+
+        // If only sources in a later region are missing, and one of them is down, the buckets that have no replicas in
+        // that region go ahead to `New` (T11, see `later_regions.rs`).
+        if !self.ahead.contains_key(&partition)
+            && have_sources_installed(&self.essential_handovers(partition))
+            && let Some(n) = self.n_that_can_go_ahead(partition, &facts.down)
+        {
+            self.ahead.insert(partition, n);
+        }
+    }
+
+    /// Whether the moves must be planned again: all of them have ended, or one has ended at a node that has begun to
+    /// leave or was lost in the meantime.
+    fn needs_new_plan(&self) -> bool {
+        let Some(next) = &self.next else { return false };
+
+        let has_moved = |partition| self.phase(partition) == Phase::New;
+        if self.partitions().all(|partition| has_moved(partition) || !self.needs_move(partition)) {
+            return true;
+        }
+
+        let has_departing_replica =
+            |partition| next.replicas(partition).iter().any(|replica| !self.has_role(*replica, Role::Normal));
+        self.partitions().any(|partition| has_moved(partition) && has_departing_replica(partition))
+    }
+
+    /// Takes partitions from `Old` to `Filling`, as many as their receivers may copy at a time.
     fn begin_moves(&mut self, facts: &Facts) {
-        let (mut copying, completed) = (self.receivers_in(Phase::Filling), self.receivers_in(Phase::Filled));
-        let limit =
-            |receiver| (4 * completed.get(&receiver).unwrap_or(&0)).clamp(Self::FILLING_USUAL, Self::FILLING_MAX);
-        let waits = |p: &PartitionId| self.phase(*p) == Phase::Old && self.moves(*p);
-        for partition in self.partitions().filter(waits).collect::<Vec<_>>() {
-            // Handovers take long to compute, and the driver comes here ten times a second for each partition that waits.
-            let is_full = |replica: &NodeId| copying.get(replica).is_some_and(|count| *count >= Self::FILLING_MAX);
-            if self.replicas(partition).1.iter().all(is_full) {
+        let mut filling = self.count_by_receiver(Phase::Filling);
+        let filled = self.count_by_receiver(Phase::Filled);
+
+        for partition in self.partitions() {
+            if self.phase(partition) != Phase::Old || !self.needs_move(partition) {
                 continue;
             }
-            let handovers = self.least_handovers(partition);
-            // Requests that fail until the move has ended lose nothing by a further receiver.
-            let is_urgent = facts.factors_in_force.iter().any(|n| self.lacks_majority(partition, *n));
-            let room = |receiver| if is_urgent { Self::FILLING_MAX } else { limit(receiver) };
-            let has_room = |h: &Handover| copying.get(&h.receiver).is_none_or(|count| *count < room(h.receiver));
-            let serves = |h: &Handover| facts.installed.contains_key(&h.receiver);
-            if handovers.iter().all(|h| facts.permit(h) && serves(h) && has_room(h)) {
-                handovers.iter().for_each(|h| *copying.entry(h.receiver).or_default() += 1);
-                self.phases[usize::from(partition.0)] = Phase::Filling;
+
+            // This is only a shortcut. Handovers take long to compute, and the driver comes here ten times a second for
+            // each partition that waits.
+            let new_replicas = self.goal().replicas(partition);
+            if new_replicas.iter().all(|replica| count_of(&filling, *replica) >= Self::FILLING_MAX) {
+                continue;
             }
+
+            // Without a majority, requests fail until the move has ended, so a further receiver costs them nothing.
+            let is_urgent = facts.factors_in_force.iter().any(|n| self.lacks_majority(partition, *n));
+
+            let handovers = self.essential_handovers(partition);
+            let can_begin = handovers.iter().all(|handover| {
+                let receiver = handover.receiver;
+                let limit = if is_urgent { Self::FILLING_MAX } else { filling_limit(count_of(&filled, receiver)) };
+                let has_room = count_of(&filling, receiver) < limit;
+                facts.are_all_up(handover) && facts.installed.contains_key(&receiver) && has_room
+            });
+            if !can_begin {
+                continue;
+            }
+
+            for handover in &handovers {
+                *filling.entry(handover.receiver).or_default() += 1;
+            }
+            self.set_phase(partition, Phase::Filling);
         }
     }
 
     /// The number of partitions in this phase, for each receiver.
-    fn receivers_in(&self, phase: Phase) -> BTreeMap<NodeId, usize> {
+    fn count_by_receiver(&self, phase: Phase) -> CountsByReceiver {
         let mut counts = BTreeMap::new();
-        for partition in self.partitions().filter(|p| self.phase(*p) == phase) {
-            self.handovers(partition).iter().for_each(|h| *counts.entry(h.receiver).or_default() += 1);
+        for partition in self.partitions().filter(|partition| self.phase(*partition) == phase) {
+            for handover in self.handovers(partition) {
+                *counts.entry(handover.receiver).or_default() += 1;
+            }
         }
         counts
     }
@@ -199,24 +293,51 @@ impl Topology {
         self.next.is_some() || self.is_resizing() || !self.members.iter().all(TopologyMember::is_normal)
     }
 
-    /// Removes members that left or were lost, once they own nothing and may go.
+    /// Removes the leaving and lost members that are no longer replicas, and for which `may_go` returns true.
     pub(super) fn release_members(&mut self, may_go: impl Fn(&TopologyMember) -> bool) {
-        if self.members.iter().all(|m| m.role == Role::Normal) {
+        if self.members.iter().all(TopologyMember::is_normal) {
             return;
         }
-        let replicas: BTreeSet<NodeId> = self.partitions().flat_map(|p| self.replicas_in_force(p)).collect();
-        let goes = |m: &mut TopologyMember| m.role != Role::Normal && !replicas.contains(&m.id) && may_go(m);
+
+        let replicas: BTreeSet<NodeId> =
+            self.partitions().flat_map(|partition| self.replicas_in_force(partition)).collect();
+        let goes =
+            |member: &mut TopologyMember| !member.is_normal() && !replicas.contains(&member.id) && may_go(member);
+
         let gone = Vec::from_iter(self.members.extract_if(.., goes));
-        self.note_former(gone.iter().map(|member| member.id));
+        self.record_former_members(gone.iter().map(|member| member.id));
     }
 
-    /// Sets the epoch, and for each partition whether the decision changed who serves it.
-    pub(super) fn decided_after(mut self, previous: &Self, epoch: Epoch) -> Self {
-        // In a resize, O and O′ can be different parts of the same list.
-        let filled = |topology: &Self, p| (topology.phase(p) == Phase::Filled, topology.ahead.contains_key(&p));
-        let changed = |&p: &PartitionId| self.rule(p) != previous.rule(p) || filled(&self, p) != filled(previous, p);
-        let changed: Vec<PartitionId> = self.partitions().filter(changed).collect();
-        changed.into_iter().for_each(|partition| self.since[usize::from(partition.0)] = epoch);
+    /// Sets the epoch, and raises the fence of each partition that is served differently than in `previous`. Replicas
+    /// then refuse the requests for those partitions that were planned with an earlier topology.
+    fn with_epoch_and_fences(mut self, previous: &Self, epoch: Epoch) -> Self {
+        for partition in self.partitions() {
+            if self.is_served_differently(previous, partition) {
+                self.since[usize::from(partition.0)] = epoch;
+            }
+        }
+
         Self { epoch, ..self }
     }
+
+    fn is_served_differently(&self, previous: &Self, partition: PartitionId) -> bool {
+        if self.serving_replicas(partition) != previous.serving_replicas(partition) {
+            return true;
+        }
+
+        // In a resize, the old and the new replicas can be different parts of the same list. The lists then stay equal
+        // although reads switch to other replicas.
+        let is_filled = |topology: &Self| topology.phase(partition) == Phase::Filled;
+        let is_ahead = |topology: &Self| topology.ahead.contains_key(&partition);
+        is_filled(self) != is_filled(previous) || is_ahead(self) != is_ahead(previous)
+    }
+}
+
+/// How many partitions a receiver may have in `Filling`, if it has this many in `Filled`.
+fn filling_limit(filled: usize) -> usize {
+    (FILLING_PER_FILLED * filled).clamp(Topology::FILLING_USUAL, Topology::FILLING_MAX)
+}
+
+fn count_of(counts: &CountsByReceiver, receiver: NodeId) -> usize {
+    counts.get(&receiver).copied().unwrap_or(0)
 }

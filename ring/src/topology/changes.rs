@@ -1,4 +1,10 @@
-//! Changes of the members that operators and nodes request, and when they are refused.
+//! The membership changes that operators and nodes can request, and the rules by which they are refused.
+//!
+//! A node checks a request when it arrives, so that the caller learns of a refusal at once. The request then waits
+//! until [`Topology::advance`] checks it again and applies it. This file only edits the members, N and the regions'
+//! replica slots. `plan.rs` works out which partitions move as a result.
+//!
+//! To *give up* a member is to declare it lost, along with its data. A member that *leaves* passes its data on first.
 
 use std::collections::BTreeSet;
 
@@ -11,14 +17,14 @@ use crate::regions::{Places, full_zone, zone_within};
 use crate::view::NodeList;
 use rondo_simulation::mutant;
 
-/// A requested change. A request can be repeated: once it is carried out, it changes nothing more.
+/// A requested change. A request can be retried: once it is carried out, it changes nothing more.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     /// A new node becomes a member and gets its share.
     Join(TopologyMember),
-    /// A member hands over what it owns, and leaves.
+    /// A member passes its partitions to others, and leaves.
     Leave(NodeId),
-    /// A member that leaves stays after all.
+    /// A member that is leaving stays after all.
     Stay(NodeId),
     /// A member that is down is given up with its data. The other members take over its share.
     Remove(NodeId),
@@ -31,16 +37,16 @@ pub enum Change {
     },
     /// A member gets another weight.
     Weight(NodeId, u32),
-    /// A member is in another zone of its region.
+    /// A member moves to another zone of its region.
     Zone(NodeId, String),
-    /// The table gets this N. It must be the greatest N of all buckets.
+    /// The layout gets this N. It must be the greatest N of all buckets.
     Replicas(ReplicationFactor),
-    /// The regions get these places, from cluster version 8 on. Members without a region get one.
+    /// The regions get these replica slots, from cluster version 8 on. Members without a region get one.
     Regions(Places),
 }
 
 impl Change {
-    /// The member that changes. `None` if the change is about the whole table.
+    /// The member that changes. `None` if the change is about the whole cluster.
     pub fn member(&self) -> Option<NodeId> {
         match self {
             Self::Join(new) => Some(new.id),
@@ -50,20 +56,24 @@ impl Change {
         }
     }
 
-    /// The member that is given up with its data.
-    fn lost(&self) -> Option<NodeId> {
-        self.member().filter(|_| matches!(self, Self::Remove(_) | Self::Replace { .. }))
+    /// The member that this change gives up, if any.
+    fn given_up_member(&self) -> Option<NodeId> {
+        match self {
+            Self::Remove(id) | Self::Replace { lost: id, .. } => Some(*id),
+            _ => None,
+        }
     }
 
-    /// Whether this request takes back an earlier one, or repeats it: both are about the same property of a member.
+    /// Whether this request overrides or repeats an earlier one, because both set the same property.
     pub fn supersedes(&self, earlier: &Self) -> bool {
         match (self, earlier) {
+            // These three all set a member's role.
             (
                 Self::Leave(id) | Self::Stay(id) | Self::Remove(id),
-                Self::Leave(of) | Self::Stay(of) | Self::Remove(of),
-            )
-            | (Self::Weight(id, _), Self::Weight(of, _))
-            | (Self::Zone(id, _), Self::Zone(of, _)) => id == of,
+                Self::Leave(earlier_id) | Self::Stay(earlier_id) | Self::Remove(earlier_id),
+            ) => id == earlier_id,
+            (Self::Weight(id, _), Self::Weight(earlier_id, _)) => id == earlier_id,
+            (Self::Zone(id, _), Self::Zone(earlier_id, _)) => id == earlier_id,
             (Self::Replicas(_), Self::Replicas(_)) | (Self::Regions(_), Self::Regions(_)) => true,
             _ => self == earlier,
         }
@@ -94,13 +104,13 @@ pub enum ChangeRefused {
         if *remain == 1 { "member" } else { "members" }
     )]
     TooFewMembers {
-        /// The number of members that would own data.
+        /// The number of members that would store data.
         remain: usize,
-        /// N of the table.
+        /// The N that the remaining members would have to satisfy.
         n: u8,
     },
-    /// Most replicas of a partition would be lost. They may have writes that no other replica has. If they are only cut off, they
-    /// go on with a quorum of their own.
+    /// A majority of a partition's replicas would be lost. They may have writes that no other replica has. And if they
+    /// are only cut off, they continue with a quorum of their own.
     #[error(
         "buckets with n={n} would lose a majority of the replicas of some partitions ({partitions}): start {name} with \
          its data, or make sure that all lost nodes are stopped and confirm the loss with `rondo recover --lost {name}`"
@@ -113,7 +123,7 @@ pub enum ChangeRefused {
         /// The number of affected partitions.
         partitions: usize,
     },
-    /// Too many requests wait.
+    /// Too many requests are already waiting.
     #[error("{0} changes are already queued on this node: retry once they have been applied")]
     TooMany(usize),
     /// No survivor of a recovery was named.
@@ -141,144 +151,196 @@ impl Topology {
         change: &Change,
     ) -> Result<(), ChangeRefused> {
         let mut later = self.clone();
-        // A refused request changes nothing.
-        earlier.into_iter().for_each(|earlier| _ = later.apply(earlier));
+        for earlier_change in earlier {
+            // A refused request changes nothing.
+            _ = later.apply(earlier_change);
+        }
+
         later.check(change)
     }
 
-    /// Refuses to give up a member if most replicas of one of its partitions are lost then, in a bucket with one of these
-    /// `factors`. The members that `earlier` requests give up count as lost. The same holds for the replicas in its region,
-    /// if there are several: they alone may have the latest `local-quorum` writes.
+    /// Refuses to give up a member if one of its partitions would then have lost a majority of its replicas (T8).
+    /// `factors` has the N of every bucket. The members that `earlier` requests give up count as lost too.
     pub fn check_majorities<'a>(
         &self,
         earlier: impl IntoIterator<Item = &'a Change>,
         change: &Change,
         factors: &BTreeSet<ReplicationFactor>,
     ) -> Result<(), ChangeRefused> {
-        let member = change.lost().and_then(|id| self.member(id)).filter(|member| member.role != Role::Lost);
-        let Some(member) = member.filter(|_| !mutant("gives up majorities")) else { return Ok(()) };
-        let given_up: BTreeSet<NodeId> = earlier.into_iter().filter_map(Change::lost).chain([member.id]).collect();
-        let is_lost = |replica: &&NodeId| given_up.contains(replica) || self.has_role(**replica, Role::Lost);
-        let are_most_lost = |replicas: &[NodeId]| replicas.iter().filter(is_lost).count() > replicas.len() / 2;
-        let loses = |replicas: &&[NodeId]| {
-            let near = NodeList::from_iter(
-                replicas.iter().copied().filter(|replica| self.region(*replica) == member.region()),
-            );
-            replicas.contains(&member.id) && (are_most_lost(replicas) || near.len() > 1 && are_most_lost(&near))
-        };
-        factors.iter().try_for_each(|&n| {
-            match self.partitions().map(|partition| self.placement(partition, n).read_set()).filter(loses).count() {
-                0 => Ok(()),
-                partitions => Err(ChangeRefused::Majority { name: member.name.clone(), n: n.get(), partitions }),
+        let Some(member) = change.given_up_member().and_then(|id| self.member(id)) else { return Ok(()) };
+        if member.role == Role::Lost {
+            return Ok(());
+        }
+        if mutant("gives up majorities") {
+            return Ok(());
+        }
+
+        let mut given_up: BTreeSet<NodeId> = earlier.into_iter().filter_map(Change::given_up_member).collect();
+        given_up.insert(member.id);
+
+        for &n in factors {
+            let replica_sets = self.partitions().map(|partition| self.placement(partition, n).read_set());
+            let partitions = replica_sets.filter(|replicas| self.loses_majority(replicas, member, &given_up)).count();
+            if partitions > 0 {
+                return Err(ChangeRefused::Majority { name: member.name.clone(), n: n.get(), partitions });
             }
-        })
+        }
+        Ok(())
     }
 
-    /// Returns whether a change is carried out, or has become pointless because its member is gone.
+    /// Whether giving up `member` leaves a majority of these replicas lost. `given_up` includes the member.
+    fn loses_majority(&self, replicas: &[NodeId], member: &TopologyMember, given_up: &BTreeSet<NodeId>) -> bool {
+        if !replicas.contains(&member.id) {
+            return false;
+        }
+
+        let is_lost = |node: NodeId| given_up.contains(&node) || self.has_role(node, Role::Lost);
+        let is_majority_lost = |nodes: &[NodeId]| nodes.iter().filter(|&&node| is_lost(node)).count() > nodes.len() / 2;
+        if is_majority_lost(replicas) {
+            return true;
+        }
+
+        // If the member's region has several replicas, they alone may have the latest `local-quorum` writes.
+        let in_same_region: NodeList =
+            replicas.iter().copied().filter(|&replica| self.region(replica) == member.region()).collect();
+        in_same_region.len() > 1 && is_majority_lost(&in_same_region)
+    }
+
+    /// Returns whether a change has been carried out, or has become pointless because its member is gone.
     pub fn shows(&self, change: &Change) -> bool {
-        let of = |id: &NodeId, is_done: &dyn Fn(&TopologyMember) -> bool| self.member(*id).is_none_or(is_done);
         match change {
             Change::Join(new) | Change::Replace { by: new, .. } => self.member(new.id).is_some(),
-            Change::Leave(id) => of(id, &|member| !member.is_normal()),
-            Change::Stay(id) => of(id, &|member| member.role != Role::Leaving),
-            Change::Remove(id) => of(id, &|member| member.role == Role::Lost),
-            Change::Weight(id, weight) => of(id, &|member| member.weight == *weight),
-            Change::Zone(id, zone) => of(id, &|member| zone_within(&member.zone) == zone_within(zone)),
+            Change::Leave(id) => self.member(*id).is_none_or(|member| !member.is_normal()),
+            Change::Stay(id) => self.member(*id).is_none_or(|member| member.role != Role::Leaving),
+            Change::Remove(id) => self.member(*id).is_none_or(|member| member.role == Role::Lost),
+            Change::Weight(id, weight) => self.member(*id).is_none_or(|member| member.weight == *weight),
+            Change::Zone(id, zone) => {
+                self.member(*id).is_none_or(|member| zone_within(&member.zone) == zone_within(zone))
+            }
             Change::Regions(places) => self.places == *places,
-            Change::Replicas(n) => self.n == self.table_n(*n),
+            Change::Replicas(n) => self.n == self.layout_n_for(*n),
         }
     }
 
-    /// Returns the change with which a new node becomes a member. If a member with its name is down, the node takes its
-    /// place. It is refused if they are in different regions.
+    /// Returns the change with which a new node becomes a member. If a member with the same name is down, the node
+    /// replaces that member. The node is refused if the two are in different regions.
     pub fn admission(&self, new: TopologyMember, is_down: impl Fn(NodeId) -> bool) -> Result<Change, ChangeRefused> {
-        let namesake = self.members.iter().find(|m| m.role != Role::Lost && m.name == new.name && m.id != new.id);
-        let new = self.located(new, namesake);
-        self.check_meant(&new, namesake)?;
+        let namesake = self
+            .members
+            .iter()
+            .find(|member| member.role != Role::Lost && member.name == new.name && member.id != new.id);
+        let new = self.with_implied_region(new, namesake);
+        self.check_region_is_intended(&new, namesake)?;
+
         let change = match namesake {
             Some(lost) if is_down(lost.id) && lost.region() == new.region() => {
                 Change::Replace { lost: lost.id, by: new }
             }
             _ => Change::Join(new),
         };
-        self.check(&change).map(|()| change)
+
+        self.check(&change)?;
+        Ok(change)
     }
 
-    /// Carries out a change of the members, of N or of the places. It does not compute what moves.
+    /// Carries out a change of the members, of N or of the replica slots. It does not compute what moves.
     pub(super) fn apply(&mut self, change: &Change) -> Result<(), ChangeRefused> {
         self.members = self.members_after(change)?;
+
         match change {
-            Change::Replicas(n) => self.n = self.table_n(*n),
+            Change::Replicas(n) => self.n = self.layout_n_for(*n),
             Change::Regions(places) => self.places = places.clone(),
             _ => {}
         }
         Ok(())
     }
 
+    /// Returns the members as they would be after a change, or the reason why the change is refused.
     fn members_after(&self, change: &Change) -> Result<Vec<TopologyMember>, ChangeRefused> {
         let mut members = self.members.clone();
-        match change {
-            Change::Join(_) | Change::Replicas(_) => {}
-            Change::Leave(id) => present(&mut members, *id)?.role = Role::Leaving,
-            Change::Stay(id) => present(&mut members, *id)?.role = Role::Normal,
-            Change::Remove(id) | Change::Replace { lost: id, .. } => {
-                let member = members.iter_mut().find(|member| member.id == *id);
-                member.ok_or(ChangeRefused::NotAMember(*id))?.role = Role::Lost;
-            }
-            Change::Weight(id, weight) => present(&mut members, *id)?.weight = *weight,
-            Change::Zone(id, zone) => {
-                let member = present(&mut members, *id)?;
-                member.zone = full_zone(member.region(), zone_within(zone));
-                self.check_region(member)?;
-            }
-            Change::Regions(places) => self.name_regions(&mut members, places)?,
-        }
+        self.edit_existing_members(&mut members, change)?;
+
         if let Change::Join(new) | Change::Replace { by: new, .. } = change {
             self.check_region(new)?;
             admit(&mut members, new)?;
         }
+
+        // Enough members must remain: for the slots of each region if there are regions, and otherwise for N.
         match change {
-            Change::Regions(places) => self.check_filled(&members, places)?,
-            _ if !self.places.is_empty() => self.check_filled(&members, &self.places)?,
-            Change::Remove(_) => self.check_count(&members, self.n_after_resize())?,
-            _ => self.check_count(&members, self.n)?,
+            Change::Regions(places) => self.check_slots_filled(&members, places)?,
+            _ if !self.places.is_empty() => self.check_slots_filled(&members, &self.places)?,
+            Change::Remove(_) => self.check_member_count(&members, self.n_after_resize())?,
+            _ => self.check_member_count(&members, self.n)?,
         }
-        check_members(&members.iter().map(TopologyMember::in_layout).collect::<Vec<_>>())?;
+
+        let layout_members = Vec::from_iter(members.iter().map(TopologyMember::to_layout_member));
+        check_members(&layout_members)?;
         Ok(members)
     }
 
+    /// Applies the part of a change that concerns nodes which are already members.
+    fn edit_existing_members(&self, members: &mut [TopologyMember], change: &Change) -> Result<(), ChangeRefused> {
+        match change {
+            Change::Join(_) | Change::Replicas(_) => {}
+            Change::Leave(id) => find_unless_lost(members, *id)?.role = Role::Leaving,
+            Change::Stay(id) => find_unless_lost(members, *id)?.role = Role::Normal,
+            Change::Remove(id) | Change::Replace { lost: id, .. } => {
+                let member = members.iter_mut().find(|member| member.id == *id);
+                let member = member.ok_or(ChangeRefused::NotAMember(*id))?;
+                member.role = Role::Lost;
+            }
+            Change::Weight(id, weight) => find_unless_lost(members, *id)?.weight = *weight,
+            Change::Zone(id, zone) => {
+                let member = find_unless_lost(members, *id)?;
+                member.zone = full_zone(member.region(), zone_within(zone));
+                self.check_region(member)?;
+            }
+            Change::Regions(places) => self.assign_regions(members, places)?,
+        }
+        Ok(())
+    }
+
     /// Refuses a change that leaves fewer than N members with data. A cluster that is smaller than N can only grow.
-    fn check_count(&self, members: &[TopologyMember], n: ReplicationFactor) -> Result<(), ChangeRefused> {
-        let normal = |members: &[TopologyMember]| members.iter().filter(|m| m.is_normal()).count();
-        let (remain, n) = (normal(members), n.get());
-        let refused = remain < normal(&self.members) && remain < n.into();
-        if refused { Err(ChangeRefused::TooFewMembers { remain, n }) } else { Ok(()) }
+    fn check_member_count(&self, members_after: &[TopologyMember], n: ReplicationFactor) -> Result<(), ChangeRefused> {
+        let count_normal = |members: &[TopologyMember]| members.iter().filter(|member| member.is_normal()).count();
+        let remain = count_normal(members_after);
+
+        let shrinks = remain < count_normal(&self.members);
+        if shrinks && remain < n.get().into() {
+            return Err(ChangeRefused::TooFewMembers { remain, n: n.get() });
+        }
+        Ok(())
     }
 }
 
 /// Finds a member that was not declared lost.
-pub(super) fn present(members: &mut [TopologyMember], id: NodeId) -> Result<&mut TopologyMember, ChangeRefused> {
-    match members.iter_mut().find(|m| m.id == id) {
+pub(super) fn find_unless_lost(
+    members: &mut [TopologyMember],
+    id: NodeId,
+) -> Result<&mut TopologyMember, ChangeRefused> {
+    match members.iter_mut().find(|member| member.id == id) {
         None => Err(ChangeRefused::NotAMember(id)),
         Some(member) if member.role == Role::Lost => Err(ChangeRefused::Lost(id)),
         Some(member) => Ok(member),
     }
 }
 
-/// Adds a new member in its place in the order of ids.
+/// Inserts a new member, keeping the members sorted by id.
 fn admit(members: &mut Vec<TopologyMember>, new: &TopologyMember) -> Result<(), ChangeRefused> {
-    match present(members, new.id) {
-        Err(ChangeRefused::NotAMember(_)) => {}
-        Err(lost) => return Err(lost),
-        Ok(_) => return Err(ChangeRefused::Member(new.id)),
+    match members.iter().find(|member| member.id == new.id) {
+        Some(member) if member.role == Role::Lost => return Err(ChangeRefused::Lost(new.id)),
+        Some(_) => return Err(ChangeRefused::Member(new.id)),
+        None => {}
     }
+
     if !(1..=TopologyMember::NAME_BYTES_MAX).contains(&new.name.len()) {
         return Err(ChangeRefused::NameLength(new.name.len()));
     }
-    if members.iter().any(|m| m.role != Role::Lost && m.name == new.name) {
+    if members.iter().any(|member| member.role != Role::Lost && member.name == new.name) {
         return Err(ChangeRefused::NameTaken(new.name.clone()));
     }
-    let at = members.partition_point(|m| m.id < new.id);
-    members.insert(at, TopologyMember { role: Role::Normal, ..new.clone() });
+
+    let index = members.partition_point(|member| member.id < new.id);
+    members.insert(index, TopologyMember { role: Role::Normal, ..new.clone() });
     Ok(())
 }

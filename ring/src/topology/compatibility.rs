@@ -1,11 +1,14 @@
-//! Which release's results a cluster gives, where releases differ (docs/guides/upgrading.md#compatibility).
+//! Records whether a cluster keeps the API behaviour of release 0.4.0 (docs/guides/upgrading.md#compatibility).
+//!
+//! Release 0.5.0 changed two results of the API, and there are client programs that rely on either form. An upgrade
+//! must not break them, so the topology remembers which results the cluster gave before it was upgraded.
 
 use serde::{Deserialize, Serialize};
 
 use super::Topology;
 use crate::ClusterVersion;
 
-/// The release whose programs a cluster serves. Release 0.5.0 changed two results, and programs rely on both forms.
+/// The release whose API results a cluster gives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Compatibility {
     /// A missing key has the ETag `absent`, and a POST derives its new key from its `Idempotency-Key`.
@@ -18,7 +21,7 @@ pub enum Compatibility {
 }
 
 impl Compatibility {
-    /// Whether messages and files leave it out.
+    /// Whether this is the default, which messages and files leave out.
     pub fn is_current(&self) -> bool {
         *self == Self::Current
     }
@@ -30,13 +33,15 @@ impl Topology {
         if self.version < ClusterVersion::ABSENT_ETAGS { Compatibility::Release4 } else { self.compatibility }
     }
 
-    /// Sets that of a topology that is being decoded.
+    /// Sets the compatibility of a topology that is being decoded.
     pub fn set_compatibility(&mut self, compatibility: Compatibility) {
         self.compatibility = compatibility;
     }
 
-    /// Finishes an upgrade. The same decision records the compatibility, so that no request sees the other results.
+    /// Finishes an upgrade by raising the cluster version.
     pub fn raise_cluster_version(&mut self, version: ClusterVersion) {
+        // Until now, the compatibility may have followed from the old version alone. The same decision stores it, so
+        // that there is no moment at which requests get the other results.
         if version >= ClusterVersion::COMPATIBILITY {
             self.compatibility = self.compatibility();
         }

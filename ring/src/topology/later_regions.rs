@@ -1,13 +1,18 @@
-//! A node takes the place of a lost member while a later region is away (T11).
+//! Lets a node replace a lost member while another region is unreachable (T11).
 //!
-//! The receiver needs the rows of all other replicas, because any of them may have the last copy of a write. But a bucket that ends
-//! within the receiver's region has no replica in a later one, so it must not wait for those. With `eu=3 us=3`, and `us` cut off:
+//! The new replica of a partition, the *receiver*, copies from all other replicas, its *sources*, because any of them
+//! may have the last copy of a write. Some sources can be in a *later* region: one whose replica slots come after those
+//! of the receiver's region. A bucket with a small N has no replicas there, so it must not wait for that region.
 //!
-//! 1. The receiver copies from `eu`, and marks the partition as one that may lack writes. Its reads count for buckets with an N of
-//!    up to 3. For the others they count after a refill from `us`, as those of an old disk do.
-//! 2. The partition is `Filled` for all buckets.
-//! 3. Once `eu` has installed that, it is `New` for the small buckets. The others stay `Filled` until `us` has installed it too.
-//!    Otherwise `us` and the lost member, if that still runs, could answer a read that misses a write to the new replicas.
+//! Take the slots `eu=3 us=3`, with a receiver in `eu`, and `us` cut off. The partition's [phases](super::Phase) are:
+//!
+//! 1. In `Filling`, the receiver copies from `eu`, and marks the partition as one that may lack writes. Its responses
+//!    to reads count for buckets with an N of up to 3. For the other buckets, they count only after a refill from `us`,
+//!    as with a node that starts from an old disk.
+//! 2. The partition becomes `Filled` for all buckets: reads ask the new replicas, and writes need both sets.
+//! 3. Once `eu` has installed that topology, the partition *goes ahead* to `New` for the small buckets. The others stay
+//!    `Filled` until `us` has installed it too. Otherwise `us` and the lost member, if it is still running, could
+//!    answer a read that misses a write to the new replicas.
 
 use std::collections::BTreeSet;
 
@@ -19,9 +24,9 @@ use crate::view::NodeList;
 /// The sources of a handover that are in later regions than its receiver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LaterSources {
-    /// These sources. The handover has others too.
+    /// The sources in later regions. The handover has at least one other source.
     pub nodes: NodeList,
-    /// The greatest N of the buckets that need none of them.
+    /// The greatest N of the buckets that have no replicas among these nodes.
     pub n_without: ReplicationFactor,
 }
 
@@ -31,15 +36,25 @@ impl Topology {
         if self.version < ClusterVersion::ABSENT_REGIONS || self.is_resizing() || self.changes_regions(partition) {
             return None;
         }
-        let ((old, _), region) = (self.replicas(partition), self.region(handover.receiver)?);
-        let end = old.iter().rposition(|replica| self.region(*replica) == Some(region))? + 1;
-        let nodes = NodeList::from_iter(handover.sources.iter().copied().filter(|source| old[end..].contains(source)));
-        let n_without = ReplicationFactor::new(end as u8).ok()?;
-        (1..handover.sources.len()).contains(&nodes.len()).then_some(LaterSources { nodes, n_without })
+
+        // The old replicas in later regions are those after the last slot of the receiver's region.
+        let old_replicas = self.current.replicas(partition);
+        let region = self.region(handover.receiver)?;
+        let region_end = old_replicas.iter().rposition(|replica| self.region(*replica) == Some(region))? + 1;
+        let in_later_regions = &old_replicas[region_end..];
+
+        let nodes: NodeList = handover.sources.iter().copied().filter(|node| in_later_regions.contains(node)).collect();
+        let is_every_source_later = nodes.len() == handover.sources.len();
+        if nodes.is_empty() || is_every_source_later {
+            return None;
+        }
+
+        let n_without = ReplicationFactor::new(region_end as u8).ok()?;
+        Some(LaterSources { nodes, n_without })
     }
 
     /// The handovers of a partition, each with only the sources that its receiver cannot do without.
-    pub(super) fn least_handovers(&self, partition: PartitionId) -> Vec<Handover> {
+    pub(super) fn essential_handovers(&self, partition: PartitionId) -> Vec<Handover> {
         let mut handovers = self.handovers(partition);
         for handover in &mut handovers {
             if let Some(later) = self.later_sources(partition, handover) {
@@ -49,14 +64,22 @@ impl Topology {
         handovers
     }
 
-    /// The greatest N for which a partition has no later sources, if one of those is down.
-    pub(super) fn n_without_absent(
+    /// The greatest N of the buckets that need none of the partition's later sources. `None` if all later sources are
+    /// up, so that no bucket has to go ahead.
+    pub(super) fn n_that_can_go_ahead(
         &self,
         partition: PartitionId,
         down: &BTreeSet<NodeId>,
     ) -> Option<ReplicationFactor> {
-        let later = Vec::from_iter(self.handovers(partition).iter().filter_map(|it| self.later_sources(partition, it)));
-        let is_one_down = later.iter().flat_map(|later| &later.nodes).any(|source| down.contains(source));
-        later.iter().map(|later| later.n_without).min().filter(|_| is_one_down)
+        let handovers = self.handovers(partition);
+        let later_sources =
+            Vec::from_iter(handovers.iter().filter_map(|handover| self.later_sources(partition, handover)));
+
+        let is_any_down = later_sources.iter().flat_map(|later| &later.nodes).any(|source| down.contains(source));
+        if !is_any_down {
+            return None;
+        }
+
+        later_sources.iter().map(|later| later.n_without).min()
     }
 }

@@ -1,17 +1,29 @@
-//! The recoveries that gave up a majority of a partition's replicas. Only those may have had a write. Without this record, the
-//! key would look as if that write had never happened.
+//! Records which recoveries may have lost acknowledged writes (T12).
+//!
+//! A *recovery* (`rondo recover`) declares members lost, along with their data. If they were a majority of a
+//! partition's replicas, they may have been the only ones with some write. Without a record, the key would then look as
+//! if that write had never happened. Linearizable buckets check the record, and refuse requests until an operator has
+//! accepted the loss.
+//!
+//! Recoveries are numbered from 1. The record has one entry for each N, because the majority depends on a bucket's N.
 
 use super::{Role, Topology};
 use crate::ClusterVersion;
 use crate::ids::{PartitionId, ReplicationFactor};
 
-/// For N = 1, 2 and so on, the number of the last recovery that gave up a majority of a partition's replicas in buckets with
-/// that N, or 0. The list does not end with a 0.
+/// For N = 1, 2 and so on, the number of the last recovery that gave up a majority of a partition's replicas in buckets
+/// with that N, or 0. Trailing zeros are left out.
 pub type Losses = Vec<u16>;
 
+/// How many of a partition's replicas are members that were declared lost.
+struct LostReplicas {
+    lost: usize,
+    total: usize,
+}
+
 impl Topology {
-    /// The number of the last recovery that gave up most copies of some keys in the buckets with this N. 0 if there was none.
-    /// Recoveries below cluster version 9 do not count.
+    /// The number of the last recovery that gave up a majority of the replicas of some keys, in buckets with this N. 0
+    /// if there was none. Recoveries below cluster version 9 do not count.
     pub fn last_loss(&self, n: ReplicationFactor) -> u16 {
         self.losses.get(usize::from(n.get()) - 1).copied().unwrap_or(0)
     }
@@ -21,37 +33,48 @@ impl Topology {
         &self.losses
     }
 
-    /// Sets those of a topology that is being decoded.
+    /// Sets the losses of a topology that is being decoded.
     pub fn set_losses(&mut self, losses: Losses) {
         self.losses = losses;
     }
 
-    /// Whether so many of the partition's replicas are lost that quorum requests in buckets with this N fail until it has moved.
+    /// Whether so many of the partition's replicas are lost that quorum requests in buckets with this N fail until the
+    /// partition has moved.
     pub fn lacks_majority(&self, partition: PartitionId, n: ReplicationFactor) -> bool {
-        let (lost, replicas) = self.count_lost(partition, n);
-        2 * lost >= replicas
+        let LostReplicas { lost, total } = self.lost_replicas(partition, n);
+        2 * lost >= total
     }
 
     /// Whether one of the partition's first `n` replicas is lost, and has yet to be replaced.
     pub fn has_lost_replica(&self, partition: PartitionId, n: ReplicationFactor) -> bool {
-        self.count_lost(partition, n).0 > 0
+        self.lost_replicas(partition, n).lost > 0
     }
 
-    /// The number of the partition's replicas that are lost, and that of all its replicas.
-    fn count_lost(&self, partition: PartitionId, n: ReplicationFactor) -> (usize, usize) {
+    /// Whether a write that a majority has acknowledged can be gone. If exactly half of the replicas are lost, a
+    /// survivor still has every such write.
+    fn may_have_lost_writes(&self, partition: PartitionId, n: ReplicationFactor) -> bool {
+        let LostReplicas { lost, total } = self.lost_replicas(partition, n);
+        2 * lost > total
+    }
+
+    fn lost_replicas(&self, partition: PartitionId, n: ReplicationFactor) -> LostReplicas {
         let replicas = self.placement(partition, n).read_set();
-        (replicas.iter().filter(|replica| self.has_role(**replica, Role::Lost)).count(), replicas.len())
+        let lost = replicas.iter().filter(|replica| self.has_role(**replica, Role::Lost)).count();
+        LostReplicas { lost, total: replicas.len() }
     }
 
-    /// Notes what the recovery with this number gives up. If exactly half of the replicas are lost, a survivor has each write that
-    /// a majority has acknowledged.
-    pub(super) fn note_losses(&mut self, recovery: u16) {
+    /// Records what the recovery with this number gives up. Its lost members must already have the role `Lost`.
+    pub(super) fn record_losses(&mut self, recovery: u16) {
         if self.version < ClusterVersion::LOSSES {
             return;
         }
-        let has_lost = |n| self.partitions().map(|p| self.count_lost(p, n)).any(|(lost, replicas)| 2 * lost > replicas);
-        let last = |n| if has_lost(n) { recovery } else { self.last_loss(n) };
-        let mut losses = Losses::from_iter(ReplicationFactor::all().map(last));
+
+        let mut losses = Losses::new();
+        for n in ReplicationFactor::all() {
+            let is_loss = self.partitions().any(|partition| self.may_have_lost_writes(partition, n));
+            losses.push(if is_loss { recovery } else { self.last_loss(n) });
+        }
+
         while losses.last() == Some(&0) {
             losses.pop();
         }

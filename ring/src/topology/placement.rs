@@ -1,4 +1,18 @@
-//! Which nodes serve the keys of one partition, and which nodes copy it.
+//! Says which nodes serve the keys of one partition, and which nodes copy it when it moves.
+//!
+//! Every request looks up a [`Placement`]. The coordinator uses it to choose the replicas, and a replica uses it to
+//! refuse a request that was *planned* (had its replicas chosen) with an unsuitable topology.
+//!
+//! A moving partition has old and new replicas, and its [`Phase`] says which of them requests use:
+//!
+//! | phase | reads ask | writes need a quorum of |
+//! |---|---|---|
+//! | `Old` | old | old |
+//! | `Filling` | old | old, and new |
+//! | `Filled` | new | old, and new |
+//! | `New` | new | new |
+//!
+//! A *resize*, which changes the N of a bucket, is such a move too.
 
 use std::fmt;
 
@@ -6,21 +20,23 @@ use smallvec::SmallVec;
 
 use super::{Phase, Replication, Role, Topology};
 use crate::ClusterVersion;
-use crate::ids::{Epoch, NodeId, PartitionId, ReplicationFactor};
+use crate::ids::{Epoch, NodeId, PartitionId};
+use crate::layout::{first_n, without};
 use crate::view::NodeList;
 use rondo_simulation::mutant;
 
-/// A node that becomes a replica, and the nodes whose data it needs.
+/// A node that becomes a replica, and the nodes whose data it needs. This is unrelated to the handover of a
+/// drained node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Handover {
     /// The node that becomes a replica. It copies what its sources hold.
     pub receiver: NodeId,
-    /// The node whose place the receiver takes. If that is lost, or the number of replicas changes, all other old replicas that
-    /// are not lost.
+    /// The node that the receiver replaces. If that node is lost, or the number of replicas changes, the sources are
+    /// all other old replicas that are not lost.
     pub sources: NodeList,
 }
 
-/// The replicas of a partition for a bucket with N = n, and what a request needs from them. A lookup does not allocate.
+/// The replicas of a partition for buckets with one N, and what a request needs from them. A lookup does not allocate.
 #[derive(Clone, Copy)]
 pub struct Placement<'a> {
     /// How far the partition has moved.
@@ -43,58 +59,76 @@ impl fmt::Debug for Placement<'_> {
 }
 
 impl Topology {
-    /// Returns what a request needs for a key in this partition, in a bucket with this N. A bucket has as many replicas
-    /// as the table at most. If it gets a greater N, [`Change::Replicas`](super::Change::Replicas) widens the table.
+    /// Returns the replicas of a partition for a bucket with this N. A bucket has at most as many replicas as the
+    /// layout. If it gets a greater N, [`Change::Replicas`](super::Change::Replicas) widens the layout.
     pub fn placement(&self, partition: PartitionId, n: impl Into<Replication>) -> Placement<'_> {
-        let (old, new) = self.replicas(partition);
-        let n: Replication = n.into();
-        let n = if n.changes() && !self.is_resize_pending(partition) { n.after.into() } else { n };
-        let first = |replicas: &[NodeId], n: ReplicationFactor| replicas.len().min(n.get().into());
+        let (old, new) = self.old_and_new_replicas(partition);
+
+        // A partition that has finished its part of a resize uses only the new N.
+        let mut n: Replication = n.into();
+        if n.changes() && !self.is_resize_pending(partition) {
+            n.before = n.after;
+        }
+
         Placement {
             phase: self.phase_for(partition, n),
             since: self.since.get(usize::from(partition.0)).copied().unwrap_or(self.epoch),
             n,
             topology: self,
             partition,
-            old: &old[..first(old, n.before)],
-            new: &new[..first(new, n.after)],
+            old: first_n(old, n.before),
+            new: first_n(new, n.after),
         }
     }
 
-    /// Returns who copies a partition from whom, for the buckets of every N together. A receiver can have several
-    /// sources here: the table's order matters to buckets with a smaller N. Those of its own region come first, so that
-    /// the others have little left to send.
+    /// Returns who copies a partition from whom, for the buckets of every N together.
+    ///
+    /// A receiver can have several sources here, because buckets with different N use different parts of the list of
+    /// replicas, and the receiver may replace another node in each part.
     pub fn handovers(&self, partition: PartitionId) -> Vec<Handover> {
-        let mut all: Vec<Handover> = Vec::new();
-        for one in self.factors_of(partition).flat_map(|n| self.placement(partition, n).sources_and_receivers()) {
-            match all.iter_mut().find(|known| known.receiver == one.receiver) {
-                Some(known) => known.sources.extend(one.sources),
-                None => all.push(one),
+        let mut merged: Vec<Handover> = Vec::new();
+        for n in self.possible_replications(partition) {
+            for handover in self.placement(partition, n).sources_and_receivers() {
+                match merged.iter_mut().find(|known| known.receiver == handover.receiver) {
+                    Some(known) => known.sources.extend(handover.sources),
+                    None => merged.push(handover),
+                }
             }
         }
-        for Handover { receiver, sources } in &mut all {
+
+        // The sources in the receiver's own region come first, so that the distant ones have little left to send.
+        for Handover { receiver, sources } in &mut merged {
             sources.sort_unstable_by_key(|source| (self.region(*source) != self.region(*receiver), *source));
             sources.dedup();
         }
-        all
+        merged
     }
 }
 
 impl<'a> Placement<'a> {
-    /// The replicas that a read asks, and that a write needs W of. One of them coordinates writes and judges conditions.
+    /// The replicas that a read asks, and of which a write needs W. One of them coordinates writes and evaluates
+    /// conditions.
     pub fn read_set(&self) -> &'a [NodeId] {
         if self.phase < Phase::Filled { self.old } else { self.new }
     }
 
-    /// The second set of replicas that a write needs W of, while the partition moves. `None` if it has the same nodes.
+    /// The second set of replicas of which a write needs W, while the partition moves. `None` if there is no second
+    /// set, or if it has the same nodes as the read set.
     pub fn other_set(&self) -> Option<&'a [NodeId]> {
-        let (read, other) = (self.read_set(), self.other_replicas());
-        let same = other.len() == read.len() && without(other, read).is_empty();
-        (!other.is_empty() && !same).then_some(other)
+        let other = self.other_replicas();
+        if other.is_empty() {
+            return None;
+        }
+
+        let read_set = self.read_set();
+        let has_same_nodes = other.len() == read_set.len() && without(other, read_set).is_empty();
+        if has_same_nodes { None } else { Some(other) }
     }
 
-    /// The replicas after the move in `Filling`, and those before it in `Filled`. Empty in the other phases. Only their
-    /// order may differ from that of the read set: buckets with a smaller N then have other replicas.
+    /// The new replicas in `Filling`, and the old ones in `Filled`. Empty in the other phases.
+    ///
+    /// Unlike [`other_set`](Self::other_set), this returns the set even if it differs from the read set only in its
+    /// order. Buckets with a smaller N then have different replicas in the two sets.
     pub fn other_replicas(&self) -> &'a [NodeId] {
         match self.phase {
             Phase::Old | Phase::New => &[],
@@ -109,25 +143,38 @@ impl<'a> Placement<'a> {
         layout.preference_list(self.partition)
     }
 
-    /// Whether a replica that stays may ask for rows in this move: the bucket gets fewer replicas, or another N.
+    /// Whether a replica that stays may also be a receiver in this move, and ask for rows. That can happen if the
+    /// bucket gets fewer replicas, or another N.
     pub fn may_fill_old_replicas(&self) -> bool {
         self.shrinks() || self.is_resized()
     }
 
-    /// Whether the bucket gets fewer replicas, in all or in one region.
+    /// Whether the bucket gets fewer replicas, in total or in one region.
     fn shrinks(&self) -> bool {
-        // The look-up of the regions is most of the cost of a handover, which is computed for each N and partition.
-        if self.topology.places.is_empty() || self.new.len() < self.old.len() {
-            return self.new.len() < self.old.len();
+        if self.new.len() < self.old.len() {
+            return true;
         }
-        let regions = |replicas: &[NodeId]| {
-            SmallVec::<_, 7>::from_iter(replicas.iter().map(|replica| self.topology.region(*replica)))
-        };
-        let (old, new) = (regions(self.old), regions(self.new));
-        old.iter()
-            .any(|region| new.iter().filter(|it| *it == region).count() < old.iter().filter(|it| *it == region).count())
+
+        // Looking up the regions is most of the cost of a handover, which is computed for each N and partition. So it
+        // is skipped in a cluster without regions, and otherwise done only once for each replica.
+        if self.topology.places.is_empty() {
+            return false;
+        }
+        let old_regions = self.regions_of(self.old);
+        let new_regions = self.regions_of(self.new);
+
+        old_regions.iter().any(|region| {
+            let replicas_before = old_regions.iter().filter(|other| *other == region).count();
+            let replicas_after = new_regions.iter().filter(|other| *other == region).count();
+            replicas_after < replicas_before
+        })
     }
 
+    fn regions_of(&self, replicas: &[NodeId]) -> SmallVec<Option<&'a str>, 7> {
+        replicas.iter().map(|replica| self.topology.region(*replica)).collect()
+    }
+
+    /// Whether a resize changes the number of replicas in this move.
     fn is_resized(&self) -> bool {
         self.n.changes() && self.old.len() != self.new.len()
     }
@@ -143,44 +190,71 @@ impl<'a> Placement<'a> {
     }
 
     /// Whether `node`, which has installed this topology, may acknowledge a write that was planned with `planned`.
-    ///
-    /// A node that reads do not ask must install a newer topology before it takes writes that were planned with it. It
-    /// may become a receiver there, which begins by removing what it holds, and would remove the write as well.
     pub fn accepts_write(&self, node: NodeId, planned: Epoch) -> bool {
-        self.since <= planned && (planned <= self.topology.epoch || self.read_set().contains(&node))
+        // The write was planned before the replicas last changed.
+        if planned < self.since {
+            return false;
+        }
+        if planned <= self.topology.epoch {
+            return true;
+        }
+
+        // The write was planned with a topology that the node has not installed yet. A node that reads do not ask may
+        // become a receiver in that topology. A receiver begins by removing what it holds, and would remove this write.
+        self.read_set().contains(&node)
     }
 
-    /// Returns who copies the data of this bucket from whom in this move, whatever its phase. Each new replica takes over
-    /// from one node of its region that stops being a replica. A replica whose place in the order changes copies nothing.
+    /// Returns who copies the data of this bucket from whom in this move, whatever its phase.
     ///
-    /// If the number of replicas changes, a quorum after the move need not meet one before it. So the receivers copy from all
-    /// old replicas (T9). In a larger set they are the new replicas: no more replicas lack a write than before. In a smaller set
-    /// they are all replicas. The same holds for the replicas in each region (T10).
+    /// Usually each new replica takes over from one node of its region that stops being a replica. A replica that only
+    /// gets another slot copies nothing.
+    ///
+    /// If the number of replicas changes, a quorum after the move need not overlap with one before it. So the receivers
+    /// copy from all old replicas (T9). If the set grows, only the new replicas are receivers, which is enough to
+    /// ensure that no more replicas lack a write than before. If it shrinks, all remaining replicas are receivers. The
+    /// same holds for the replicas in each region (T10).
     pub fn sources_and_receivers(&self) -> impl Iterator<Item = Handover> + use<'a> {
-        let (topology, old) = (self.topology, self.old);
+        let placement = *self;
         let shrinks = self.shrinks();
-        let takes_over = (old.len() == self.new.len() && !shrinks)
-            || (mutant("copies one replica for a wider set") && !self.is_resized());
-        // The voters wait for each receiver, so all releases in the cluster must name the same ones.
-        let all_receive = match topology.cluster_version() >= ClusterVersion::UPGRADES {
-            true => shrinks,
-            false => self.is_resized() && old.len() > 1,
+
+        let mut is_one_for_one = self.old.len() == self.new.len() && !shrinks;
+        if mutant("copies one replica for a wider set") {
+            is_one_for_one = is_one_for_one || !self.is_resized();
+        }
+
+        // The voters wait for each receiver, so all releases in the cluster must name the same ones. The second rule is
+        // that of release 0.1.0.
+        let do_all_receive = if self.topology.cluster_version() >= ClusterVersion::UPGRADES {
+            shrinks
+        } else {
+            self.is_resized() && self.old.len() > 1
         };
-        let (mut leave, join) = (without(old, self.new), without(self.new, if all_receive { &[] } else { old }));
-        join.into_iter().map(move |receiver| {
-            let near = leave.iter().position(|replica| topology.region(*replica) == topology.region(receiver));
-            let source = near.map(|index| leave.remove(index)).or(old.first().copied()).filter(|_| takes_over);
-            let can_send = |replica: &NodeId| *replica != receiver && !topology.has_role(*replica, Role::Lost);
-            let sources = match source.filter(|source| !topology.has_role(*source, Role::Lost)) {
-                Some(source) => NodeList::from([source]),
-                None => old.iter().copied().filter(can_send).collect(),
-            };
-            Handover { receiver, sources }
+        let receivers = if do_all_receive { NodeList::from(self.new) } else { without(self.new, self.old) };
+
+        let mut leaving = without(self.old, self.new);
+        receivers.into_iter().map(move |receiver| {
+            let replaced = if is_one_for_one { placement.take_replaced(receiver, &mut leaving) } else { None };
+            Handover { receiver, sources: placement.sources_for(receiver, replaced) }
         })
     }
-}
 
-/// The nodes that are only in the first list, in its order.
-pub(super) fn without(these: &[NodeId], those: &[NodeId]) -> NodeList {
-    these.iter().copied().filter(|node| !those.contains(node)).collect()
+    /// Chooses the node from which `receiver` takes over, and removes it from `leaving`. This is the first leaving
+    /// replica in the receiver's region or, if there is none, the first old replica.
+    fn take_replaced(&self, receiver: NodeId, leaving: &mut NodeList) -> Option<NodeId> {
+        let region = self.topology.region(receiver);
+        match leaving.iter().position(|replica| self.topology.region(*replica) == region) {
+            Some(index) => Some(leaving.remove(index)),
+            None => self.old.first().copied(),
+        }
+    }
+
+    /// The nodes from which `receiver` copies: the one that it replaces, or else all other old replicas. Lost members
+    /// are never sources.
+    fn sources_for(&self, receiver: NodeId, replaced: Option<NodeId>) -> NodeList {
+        let is_lost = |node: NodeId| self.topology.has_role(node, Role::Lost);
+        match replaced {
+            Some(source) if !is_lost(source) => NodeList::from([source]),
+            _ => self.old.iter().copied().filter(|&replica| replica != receiver && !is_lost(replica)).collect(),
+        }
+    }
 }

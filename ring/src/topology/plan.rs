@@ -1,12 +1,17 @@
-//! What moves after a change of the members.
+//! Works out which partitions have to move after a change of members, of N or of the replica slots.
+//!
+//! [`Topology::plan_moves`] computes the next layout, and is called whenever the voters carry out such a change.
+//! [`Topology::plan`] and [`Topology::goal_after`] do the same on a copy, to preview a change.
+//!
+//! A partition moves from its replicas in the layout `current` to those in `next`, through four [phases](Phase). Reads
+//! switch to the new replicas in `Filled`. The hard case is a change that arrives while partitions are still moving.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::placement::without;
 use super::{Change, ChangeRefused, Phase, Topology, TopologyMember};
 use crate::ids::{NodeId, PartitionId, ReplicationFactor};
-use crate::layout::{Layout, Member};
+use crate::layout::{Layout, Member, first_n, without};
 
 /// What a change would move, for an operator who decides on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,29 +25,32 @@ pub struct Plan {
 pub struct NodePlan {
     /// The node.
     pub node: NodeId,
-    /// The number of partitions of which the node would get buckets.
+    /// The number of partitions in which the node would become a replica of some buckets.
     pub receives: usize,
-    /// The number of partitions of which the node would give buckets up.
+    /// The number of partitions in which the node would stop being a replica of some buckets.
     pub gives: usize,
-    /// The number of partitions that the node would own in the end.
+    /// The number of partitions of which the node would be a replica in the end.
     pub owns: usize,
 }
 
 impl Topology {
-    /// Returns what these changes would move of buckets with these `factors`, together with what moves already. Returns an error
-    /// if one is refused.
+    /// Returns what would move after these changes, including the moves that are already under way. `factors` has the N
+    /// of every bucket to consider. Returns an error if a change is refused.
     pub fn plan(&self, changes: &[Change], factors: &BTreeSet<ReplicationFactor>) -> Result<Plan, ChangeRefused> {
         let mut planned = self.clone();
-        in_order(changes).into_iter().try_for_each(|change| planned.apply(change))?;
+        for change in departures_last(changes) {
+            planned.apply(change)?;
+        }
+
         planned.plan_moves();
-        Ok(planned.moves_of(factors))
+        Ok(planned.count_moves(factors))
     }
 
-    /// The layout to which the partitions would move with these changes, in a table for at least `n` replicas. Changes that
-    /// are refused are left out, as the voters would leave them out.
+    /// The layout to which the partitions would move after these changes, with an N of at least `n`. Changes that are
+    /// refused are left out, as the voters would leave them out.
     pub fn goal_after(&self, changes: &[Change], n: ReplicationFactor) -> Arc<Layout> {
         let mut planned = self.clone();
-        for change in in_order(changes) {
+        for change in departures_last(changes) {
             _ = planned.apply(change);
         }
 
@@ -51,104 +59,136 @@ impl Topology {
         planned.goal().clone()
     }
 
-    /// A bucket has only the first replicas. So it can move although the same nodes own the partition.
-    fn moves_of(&self, factors: &BTreeSet<ReplicationFactor>) -> Plan {
-        let (mut received, mut given) = (BTreeSet::new(), BTreeSet::new());
-        for (partition, &n) in self.partitions().flat_map(|partition| factors.iter().map(move |n| (partition, n))) {
-            let [old, new] = <[_; 2]>::from(self.replicas(partition)).map(|row| &row[..row.len().min(n.get().into())]);
-            received.extend(without(new, old).into_iter().map(|node| (node, partition)));
-            given.extend(without(old, new).into_iter().map(|node| (node, partition)));
+    /// Counts the partitions that each member receives and gives up.
+    ///
+    /// Each N is looked at separately, because a bucket uses only the first N replicas. So a bucket can move even if
+    /// only the order of the partition's replicas changes.
+    fn count_moves(&self, factors: &BTreeSet<ReplicationFactor>) -> Plan {
+        let mut received = BTreeSet::new();
+        let mut given = BTreeSet::new();
+        for partition in self.partitions() {
+            let (all_old, all_new) = self.old_and_new_replicas(partition);
+            for &n in factors {
+                let old = first_n(all_old, n);
+                let new = first_n(all_new, n);
+                received.extend(without(new, old).into_iter().map(|node| (node, partition)));
+                given.extend(without(old, new).into_iter().map(|node| (node, partition)));
+            }
         }
-        let count = |of: &BTreeSet<_>, node| of.range((node, PartitionId(0))..=(node, PartitionId(u16::MAX))).count();
-        let plan = |m: &TopologyMember| NodePlan {
-            node: m.id,
-            receives: count(&received, m.id),
-            gives: count(&given, m.id),
-            owns: self.goal().owned_partitions(m.id),
-        };
-        Plan { nodes: self.members.iter().map(plan).collect() }
+
+        let nodes = self.members.iter().map(|member| NodePlan {
+            node: member.id,
+            receives: count_partitions(&received, member.id),
+            gives: count_partitions(&given, member.id),
+            owns: self.goal().owned_partitions(member.id),
+        });
+        Plan { nodes: nodes.collect() }
     }
 
-    /// Computes `next` for the present members, from where the data is.
+    /// Computes `next` for the present members, starting from where the data is.
     ///
-    /// A partition in `Filled` ends its move first, so `next` keeps its new replicas. A partition in `Filling` goes back
-    /// to `Old`, unless its new replicas stay the same: reads asked the old replicas all the time. If some partitions have
-    /// moved and others have not, `current` becomes a mix of the two tables. So every partition still moves from one
-    /// set of replicas to one other, and no request needs three.
+    /// Moves that are under way are finished, continued or cancelled, so that every partition still moves from one set
+    /// of replicas to one other, and no request needs three.
     pub(super) fn plan_moves(&mut self) {
-        let (before, held) = (self.goal().clone(), self.table(Phase::Filled));
-        self.current = self.table(Phase::New);
+        let previous_goal = self.goal().clone();
+
+        // From `Filled` on, reads ask the new replicas, so this layout says where the data is.
+        let data_layout = self.layout_switching_at(Phase::Filled);
+
+        // The moves that have ended become part of `current`.
+        self.current = self.layout_switching_at(Phase::New);
         self.resizes.pending.retain(|partition| self.phases.get(usize::from(partition.0)) != Some(&Phase::New));
-        let planned = self.pinned(self.table_after(&held), &before);
-        let phase = |partition| match self.phase(partition) {
+
+        let successor = self.successor_of(&data_layout);
+        let next = self.pin_filled_partitions(successor, &previous_goal);
+
+        let phase_in_new_plan = |partition| match self.phase(partition) {
+            // The partition finishes its move first.
             Phase::Filled => Phase::Filled,
-            Phase::Filling if planned.replicas(partition) == before.replicas(partition) => Phase::Filling,
+            // The copies in progress are still needed.
+            Phase::Filling if next.replicas(partition) == previous_goal.replicas(partition) => Phase::Filling,
+            // Cancelling a move in `Filling` is safe, because reads have asked the old replicas all the time.
             _ => Phase::Old,
         };
-        self.phases = self.partitions().map(phase).collect();
-        self.next = Some(planned);
+        self.phases = self.partitions().map(phase_in_new_plan).collect();
+        self.next = Some(next);
+
         self.end_if_nothing_moves();
     }
 
-    /// The table in which partitions have the replicas of `next` if they have reached the phase `moved`.
-    fn table(&self, moved: Phase) -> Arc<Layout> {
-        let of_next = |partition: &PartitionId| self.phase(*partition) >= moved;
-        match &self.next {
-            Some(next) if self.partitions().all(|p| of_next(&p) || !self.changes_hands(p)) => next.clone(),
-            Some(next) if self.partitions().any(|p| of_next(&p)) => {
-                Arc::new(self.current.mixed(next, self.members_in_layout(), |p| of_next(&p)))
-            }
-            _ => self.current.clone(),
+    /// The layout in which a partition has its replicas from `next` if it has reached `phase`, and otherwise those from
+    /// `current`.
+    fn layout_switching_at(&self, phase: Phase) -> Arc<Layout> {
+        let Some(next) = &self.next else { return self.current.clone() };
+        let has_switched = |partition: PartitionId| self.phase(partition) >= phase;
+
+        if self.partitions().all(|partition| has_switched(partition) || !self.changes_replicas(partition)) {
+            return next.clone();
         }
+        if !self.partitions().any(has_switched) {
+            return self.current.clone();
+        }
+
+        Arc::new(self.current.mixed(next, self.all_layout_members(), has_switched))
     }
 
-    /// The successor of `held` with the present members, or `held` itself if nothing changes.
-    fn table_after(&self, held: &Arc<Layout>) -> Arc<Layout> {
-        let epoch = held.epoch().max(self.goal().epoch()).max(self.current.epoch());
-        let successor = held.replanned(epoch.next_layout(), self.normal_in_layout(), self.n, &self.places);
-        if successor.same_table(held) { held.clone() } else { Arc::new(successor) }
+    /// The successor of `layout` for the members that stay, or `layout` itself if nothing changes.
+    fn successor_of(&self, layout: &Arc<Layout>) -> Arc<Layout> {
+        let latest_epoch = layout.epoch().max(self.goal().epoch()).max(self.current.epoch());
+        let members = self.normal_layout_members();
+        let successor = layout.successor_with(latest_epoch.next_layout(), members, self.n, &self.places);
+
+        if successor.same_table(layout) { layout.clone() } else { Arc::new(successor) }
     }
 
-    /// Gives the partitions in `Filled` the replicas that they had `before`.
-    fn pinned(&self, planned: Arc<Layout>, before: &Layout) -> Arc<Layout> {
-        let filled = |partition: PartitionId| self.phase(partition) == Phase::Filled;
-        if !self.partitions().any(filled) {
+    /// Returns `planned`, except that the partitions in `Filled` keep the replicas to which they are already moving.
+    fn pin_filled_partitions(&self, planned: Arc<Layout>, previous_goal: &Layout) -> Arc<Layout> {
+        let is_filled = |partition: PartitionId| self.phase(partition) == Phase::Filled;
+        if !self.partitions().any(is_filled) {
             return planned;
         }
-        Arc::new(planned.mixed(before, self.members_in_layout(), filled))
+
+        Arc::new(planned.mixed(previous_goal, self.all_layout_members(), is_filled))
     }
 
-    pub(super) fn normal_in_layout(&self) -> Vec<Member> {
-        self.members.iter().filter(|m| m.is_normal()).map(TopologyMember::in_layout).collect()
+    /// The members that are neither leaving nor lost, in the form that a layout needs.
+    pub(super) fn normal_layout_members(&self) -> Vec<Member> {
+        self.members.iter().filter(|member| member.is_normal()).map(TopologyMember::to_layout_member).collect()
     }
 
-    fn members_in_layout(&self) -> Vec<Member> {
-        self.members.iter().map(TopologyMember::in_layout).collect()
+    /// All members, in the form that a layout needs.
+    pub(super) fn all_layout_members(&self) -> Vec<Member> {
+        self.members.iter().map(TopologyMember::to_layout_member).collect()
     }
 
-    /// Makes `next` the only layout if each partition has the same replicas in both.
+    /// Makes `next` the only layout if no partition has to move.
     fn end_if_nothing_moves(&mut self) {
-        if !self.partitions().any(|partition| self.moves(partition)) {
+        if !self.partitions().any(|partition| self.needs_move(partition)) {
             self.current = self.goal().clone();
             self.next = None;
             self.phases.clear();
         }
     }
 
-    /// Whether a partition goes through the phases.
-    pub(super) fn moves(&self, partition: PartitionId) -> bool {
-        self.changes_hands(partition) || self.is_resize_pending(partition)
+    /// Whether a partition goes through the phases, because its replicas change or a bucket gets another N.
+    pub(super) fn needs_move(&self, partition: PartitionId) -> bool {
+        self.changes_replicas(partition) || self.is_resize_pending(partition)
     }
 
     /// Whether the replicas of a partition, or their order, differ between the two layouts.
-    fn changes_hands(&self, partition: PartitionId) -> bool {
-        let (old, new) = self.replicas(partition);
+    fn changes_replicas(&self, partition: PartitionId) -> bool {
+        let (old, new) = self.old_and_new_replicas(partition);
         old != new
     }
 }
 
-/// Puts the changes that add members first, because they allow others to leave.
-pub(super) fn in_order(changes: &[Change]) -> Vec<&Change> {
+/// The number of partitions that are paired with `node`.
+fn count_partitions(pairs: &BTreeSet<(NodeId, PartitionId)>, node: NodeId) -> usize {
+    pairs.range((node, PartitionId(0))..=(node, PartitionId(u16::MAX))).count()
+}
+
+/// Puts the changes that take members away last, because they may be allowed only after other members have joined.
+pub(super) fn departures_last(changes: &[Change]) -> Vec<&Change> {
     let mut changes: Vec<&Change> = changes.iter().collect();
     changes.sort_by_key(|change| matches!(change, Change::Leave(_) | Change::Remove(_)));
     changes

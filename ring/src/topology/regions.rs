@@ -1,4 +1,11 @@
-//! The regions of a topology, and the rules for changing them (T10).
+//! The regions of a topology, and the checks that `changes.rs` applies to membership changes that involve them.
+//!
+//! Each region has a number of replica slots in every partition, which the code also calls [`Places`]. A member's
+//! region is the prefix of its zone, as in `eu/a`. Two rules always hold (T10): either all members have a region or
+//! none has, and a region with slots has at least one *normal* member, which is neither leaving nor lost.
+//!
+//! A cluster without regions gets them through its first [`Change::Regions`]. From then on, no member changes its
+//! region.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +17,10 @@ use crate::regions::{FAULT_TOLERANT, Places, full_zone};
 /// Why the regions do not allow a change.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum RegionRefused {
-    /// A member may not know of regions.
+    /// The cluster version is too low: a member may run a release without regions.
     #[error("regions need cluster version 8: finish the upgrade first (see `rondo upgrade`)")]
     Version,
-    /// A member may not know of so many replicas.
+    /// The cluster version is too low: a member may run a release that allows only seven replicas.
     #[error("more than 7 replica slots need cluster version 9: finish the upgrade first (see `rondo upgrade`)")]
     TooManyPlaces,
     /// A new node has the name of a member in another region.
@@ -22,14 +29,14 @@ pub enum RegionRefused {
          `--region {region}`. Otherwise give the node another name"
     )]
     Elsewhere {
-        /// The name of both.
+        /// The name of both the new node and the member.
         name: String,
         /// The region of the member.
         region: String,
         /// The region of the new node.
         set: String,
     },
-    /// The region of a new node differs from one of the cluster only in capital letters.
+    /// The region of a new node differs from an existing region only in letter case.
     #[error(
         "the node is in region {set}, but the cluster calls that region {region}: start it with `--region {region}`"
     )]
@@ -51,15 +58,15 @@ pub enum RegionRefused {
     /// A new node has no region, and the members have several.
     #[error("the cluster has the regions {0}: start the node with --region")]
     Missing(String),
-    /// Several regions were named at first, and they are not the zones of the members.
+    /// A cluster without regions was given several, and their names are not those of the members' zones.
     #[error(
         "the members have no region yet: name one region for all of them, or make each of their zones ({0}) a region"
     )]
     Zones(String),
-    /// Members get their first region only at rest, because it decides who copies from whom.
+    /// Members get their first region only while no data moves, because regions decide who copies from whom.
     #[error("the members can be given a region only while no data is moving: wait with `rondo transfers --wait`")]
     Moving,
-    /// A region would lack members for its places.
+    /// A region would lack members for its replica slots.
     #[error(
         "region {region} would have fewer members ({members}) than replica slots ({places}): start nodes with \
          `--region {region}` first, or give it fewer slots with `rondo regions`"
@@ -67,9 +74,9 @@ pub enum RegionRefused {
     TooFewMembers {
         /// The region.
         region: String,
-        /// The number of its members that would own data.
+        /// The number of its members that would store data.
         members: usize,
-        /// The number of its places.
+        /// The number of its replica slots.
         places: u8,
     },
     /// Too many members are down for the change to be carried out.
@@ -81,12 +88,12 @@ pub enum RegionRefused {
 }
 
 impl Topology {
-    /// The places of the regions. Partitions may still be moving to them.
+    /// The replica slots of the regions. Partitions may still be moving to them.
     pub fn places(&self) -> &Places {
         &self.places
     }
 
-    /// Sets those of a topology that is being decoded. Fails unless they fit the members.
+    /// Sets the replica slots of a topology that is being decoded. Fails unless they fit the members.
     pub fn set_places(&mut self, places: Places) -> Result<(), TopologyError> {
         self.places = places;
         self.check_places()
@@ -97,166 +104,237 @@ impl Topology {
         if self.places.is_empty() { None } else { self.member(node)?.region() }
     }
 
-    /// The regions of the members: those with places in their order, then the others by name.
+    /// The regions of the members. Those with replica slots come first, in slot order, and then the others by name.
     pub fn regions(&self) -> Vec<&str> {
-        let names = self.members.iter().filter(|m| m.role != Role::Lost).filter_map(TopologyMember::region);
-        let mut regions = Vec::from_iter(BTreeSet::from_iter(names));
+        let names: BTreeSet<&str> = self.members_not_lost().filter_map(TopologyMember::region).collect();
+
+        let mut regions = Vec::from_iter(names);
         regions.sort_by_key(|region| self.places.position(region).unwrap_or(usize::MAX));
         regions
     }
 
     /// The members of a region, without those that were declared lost.
     pub fn members_in<'a>(&'a self, region: &'a str) -> impl Iterator<Item = &'a TopologyMember> {
-        self.members.iter().filter(move |m| m.role != Role::Lost && m.region() == Some(region))
+        self.members_not_lost().filter(move |member| member.region() == Some(region))
     }
 
-    /// The number of members below which the region of this node cannot shrink, or the cluster if it has no regions.
+    fn members_not_lost(&self) -> impl Iterator<Item = &TopologyMember> {
+        self.members.iter().filter(|member| member.role != Role::Lost)
+    }
+
+    /// The fewest members that this node's region must keep, or that the cluster must keep if it has no regions.
     pub fn members_needed(&self, node: NodeId) -> usize {
-        self.region(node).map_or(self.n.get(), |region| self.places.of(region)).into()
+        match self.region(node) {
+            Some(region) => self.places.of(region).into(),
+            None => self.n.get().into(),
+        }
     }
 
-    /// How many replicas a bucket with this N has in a region, or in a cluster without regions. `None` if it has none there.
+    /// How many replicas a bucket with this N has in a region, or in a cluster without regions. `None` if it has none
+    /// there.
     pub fn replicas_in(&self, region: Option<&str>, n: crate::ReplicationFactor) -> Option<usize> {
-        let replicas = region.map_or(n.get(), |region| self.places.of_bucket(n).of(region));
+        let replicas = match region {
+            Some(region) => self.places.of_bucket(n).of(region),
+            None => n.get(),
+        };
         (replicas > 0).then_some(replicas.into())
     }
 
     /// The most replicas that a key can have, whatever the N of its bucket.
     pub fn replicas_max(&self) -> usize {
-        match self.places.is_empty() {
-            true => self.members.iter().filter(|m| m.role != Role::Lost).count(),
-            false => self.places.iter().map(|(region, count)| self.members_in(region).count().min(count.into())).sum(),
+        if self.places.is_empty() {
+            return self.members_not_lost().count();
         }
+
+        self.places.iter().map(|(region, slots)| self.members_in(region).count().min(slots.into())).sum()
     }
 
-    /// The places with which every region has a copy of each key: three if it has the members, so that a local quorum
-    /// outlives the failure of a node. If they do not all fit, the first regions come first. No region loses a place.
+    /// Proposes replica slots with which every region has a copy of each key. No region loses a slot. If the new slots
+    /// do not all fit, the first regions take precedence.
     pub fn places_everywhere(&self) -> Places {
-        let size = |region| self.normal_in(Some(region)).count();
-        let regions = self.regions().into_iter().filter(|region| size(region) > 0);
-        let mut places = Vec::from_iter(regions.map(|region| (region, usize::from(self.places.of(region)))));
-        let mut free = usize::from(self.version.replicas_max()).saturating_sub(self.places.total());
-        for least in [1, FAULT_TOLERANT] {
-            for (region, count) in &mut places {
-                let more = least.min(size(region)).saturating_sub(*count);
-                if more <= free {
-                    (*count, free) = (*count + more, free - more);
+        let size_of = |region| self.normal_members_in(Some(region)).count();
+        let regions = self.regions().into_iter().filter(|region| size_of(region) > 0);
+        let mut proposal = Vec::from_iter(regions.map(|region| (region, usize::from(self.places.of(region)))));
+        let mut free_slots = usize::from(self.version.replicas_max()).saturating_sub(self.places.total());
+
+        // First every region gets one slot. Then each gets up to three, as far as it has members, so that a local
+        // quorum survives the failure of a node.
+        for target in [1, FAULT_TOLERANT] {
+            for (region, slots) in &mut proposal {
+                let missing = target.min(size_of(region)).saturating_sub(*slots);
+                if missing <= free_slots {
+                    *slots += missing;
+                    free_slots -= missing;
                 }
             }
         }
-        let places = places.into_iter().filter(|(_, count)| *count > 0);
-        let places = Vec::from_iter(places.map(|(region, count)| (region.to_owned(), count as u8)));
-        places.try_into().unwrap_or_else(|_| self.places.clone())
+
+        let with_slots = proposal.into_iter().filter(|(_, slots)| *slots > 0);
+        let entries = Vec::from_iter(with_slots.map(|(region, slots)| (region.to_owned(), slots as u8)));
+        Places::try_from(entries).unwrap_or_else(|_| self.places.clone())
     }
 
-    /// Refuses new places while a region is away that has or gets some, or most of the voters that they bring. The moves
-    /// could not end, or nothing could be decided any more.
+    /// Refuses new replica slots while the members that the change depends on are down.
     pub fn check_reach(&self, places: &Places, down: &BTreeSet<NodeId>) -> Result<(), ChangeRefused> {
         let mut after = self.clone();
         after.apply(&Change::Regions(places.clone()))?;
-        let is_away = |(region, _): (&str, u8)| after.members_in(region).all(|m| down.contains(&m.id));
-        if after.are_final_voters_up(down) && !self.places.iter().chain(places.iter()).any(is_away) {
+
+        // Without a majority of the voters that the new slots call for, nothing could be decided any more.
+        let can_decide = after.are_final_voters_up(down);
+
+        // The moves could not end without a region that has slots, before or after the change.
+        let mut regions_with_slots = self.places.iter().chain(places.iter()).map(|(region, _)| region);
+        let is_region_down = |region: &str| after.members_in(region).all(|member| down.contains(&member.id));
+        if can_decide && !regions_with_slots.any(is_region_down) {
             return Ok(());
         }
-        let away = self.members.iter().filter(|m| m.role != Role::Lost && down.contains(&m.id));
-        let names = BTreeSet::from_iter(away.map(|m| m.name.as_str()));
+
+        let down_members = self.members_not_lost().filter(|member| down.contains(&member.id));
+        let names = BTreeSet::from_iter(down_members.map(|member| member.name.as_str()));
         Err(RegionRefused::Away(Vec::from_iter(names).join(",")).into())
     }
 
-    /// Whether a place of the partition is in another region after the move, or comes or goes.
+    /// Whether the move of a partition puts one of its slots into another region, or adds or removes a slot.
     pub(super) fn changes_regions(&self, partition: PartitionId) -> bool {
-        let ((old, new), region) = (self.replicas(partition), |replica: &NodeId| self.region(*replica));
-        !old.iter().map(region).eq(new.iter().map(region))
+        let (old, new) = self.old_and_new_replicas(partition);
+        let old_regions = old.iter().map(|replica| self.region(*replica));
+        let new_regions = new.iter().map(|replica| self.region(*replica));
+        !old_regions.eq(new_regions)
     }
 
-    pub(super) fn normal_in<'a>(&'a self, region: Option<&'a str>) -> impl Iterator<Item = &'a TopologyMember> {
-        self.members.iter().filter(move |m| m.is_normal() && m.region() == region)
+    /// The members of a region that are neither leaving nor lost. `None` selects those without a region.
+    pub(super) fn normal_members_in<'a>(&'a self, region: Option<&'a str>) -> impl Iterator<Item = &'a TopologyMember> {
+        self.members.iter().filter(move |member| member.is_normal() && member.region() == region)
     }
 
+    fn has_normal_member_in(&self, region: &str) -> bool {
+        self.normal_members_in(Some(region)).next().is_some()
+    }
+
+    /// Checks that members have regions exactly if there are replica slots, and that each region with slots has a
+    /// normal member.
     pub(super) fn check_places(&self) -> Result<(), TopologyError> {
-        let are_named = self.members.iter().all(|m| m.region().is_none() == self.places.is_empty());
-        let are_filled = self.places.iter().all(|(region, _)| self.normal_in(Some(region)).next().is_some());
-        if are_named && are_filled { Ok(()) } else { Err(TopologyError::Regions) }
+        let has_regions = !self.places.is_empty();
+        let do_members_agree = self.members.iter().all(|member| member.region().is_some() == has_regions);
+        let do_regions_have_members = self.places.iter().all(|(region, _)| self.has_normal_member_in(region));
+
+        if do_members_agree && do_regions_have_members { Ok(()) } else { Err(TopologyError::Regions) }
     }
 
-    /// Gives a new node without a region that of the member which it replaces, or the only one. Such a node has the
-    /// settings with which the cluster ran before its region was named.
-    pub(super) fn located(&self, new: TopologyMember, replaced: Option<&TopologyMember>) -> TopologyMember {
-        let regions = self.regions();
-        let only = regions.first().copied().filter(|_| regions.len() == 1);
-        let implied = replaced.and_then(TopologyMember::region).or(only).filter(|_| new.region().is_none());
+    /// Gives a region to a new node that has none: the region of the member that it replaces, or else the cluster's
+    /// only region. Such a node still has the settings with which the cluster ran before it got regions.
+    pub(super) fn with_implied_region(&self, new: TopologyMember, replaced: Option<&TopologyMember>) -> TopologyMember {
+        if new.region().is_some() {
+            return new;
+        }
+
+        let only_region = match self.regions()[..] {
+            [region] => Some(region),
+            _ => None,
+        };
+        let implied = replaced.and_then(TopologyMember::region).or(only_region);
         TopologyMember { zone: full_zone(implied, &new.zone), ..new }
     }
 
-    /// Refuses a new node whose region is probably a mistake. A member keeps its region for good.
-    pub(super) fn check_meant(
+    /// Refuses a new node whose region is probably a mistake, because a member can never change its region. `namesake`
+    /// is the member that has the same name, if there is one.
+    pub(super) fn check_region_is_intended(
         &self,
         new: &TopologyMember,
         namesake: Option<&TopologyMember>,
     ) -> Result<(), RegionRefused> {
-        let (Some(set), regions) = (new.region(), self.regions()) else { return Ok(()) };
-        if let Some(region) = namesake.and_then(TopologyMember::region).filter(|region| *region != set) {
-            return Err(RegionRefused::Elsewhere { name: new.name.clone(), region: region.into(), set: set.into() });
+        let Some(configured) = new.region() else { return Ok(()) };
+
+        if let Some(region) = namesake.and_then(TopologyMember::region)
+            && region != configured
+        {
+            let name = new.name.clone();
+            return Err(RegionRefused::Elsewhere { name, region: region.into(), set: configured.into() });
         }
-        match regions.iter().find(|region| region.eq_ignore_ascii_case(set)).filter(|_| !regions.contains(&set)) {
-            Some(&region) => Err(RegionRefused::Spelling { region: region.into(), set: set.into() }),
-            None => Ok(()),
+
+        let regions = self.regions();
+        if !regions.contains(&configured)
+            && let Some(&region) = regions.iter().find(|region| region.eq_ignore_ascii_case(configured))
+        {
+            return Err(RegionRefused::Spelling { region: region.into(), set: configured.into() });
         }
+
+        Ok(())
     }
 
     /// Refuses a member with a region if the others have none, and the reverse.
     pub(super) fn check_region(&self, member: &TopologyMember) -> Result<(), RegionRefused> {
-        match (member.region(), self.places.is_empty()) {
-            (Some(_), true) if self.version < ClusterVersion::REGIONS => Err(RegionRefused::Version),
-            (Some(region), true) => Err(RegionRefused::Unnamed(region.into())),
-            (None, false) => Err(RegionRefused::Missing(self.regions().join(", "))),
-            _ => Ok(()),
+        let has_regions = !self.places.is_empty();
+        match member.region() {
+            None if has_regions => Err(RegionRefused::Missing(self.regions().join(", "))),
+            None => Ok(()),
+            Some(_) if has_regions => Ok(()),
+            Some(_) if self.version < ClusterVersion::REGIONS => Err(RegionRefused::Version),
+            Some(region) => Err(RegionRefused::Unnamed(region.into())),
         }
     }
 
-    /// Puts members without a region into the only one of `places`, or into that with the name of their zone.
-    pub(super) fn name_regions(&self, members: &mut [TopologyMember], places: &Places) -> Result<(), RegionRefused> {
-        let first = places.first().ok_or(RegionRefused::NoPlaces)?;
-        let only = (places.iter().len() == 1).then_some(first);
+    /// Checks new replica slots, and gives the members their regions if they have none yet. If `places` names one
+    /// region, all members go there. Otherwise each zone becomes the region with the same name.
+    pub(super) fn assign_regions(&self, members: &mut [TopologyMember], places: &Places) -> Result<(), RegionRefused> {
+        let first_region = places.first().ok_or(RegionRefused::NoPlaces)?;
         if places.total() > self.version.replicas_max().into() {
             return Err(RegionRefused::TooManyPlaces);
         }
-        if !self.places.is_empty() {
+
+        let has_regions = !self.places.is_empty();
+        if has_regions {
             return Ok(());
         }
+
         if self.version < ClusterVersion::REGIONS {
             return Err(RegionRefused::Version);
         }
         if self.is_changing() {
             return Err(RegionRefused::Moving);
         }
-        let zones = BTreeSet::from_iter(self.members.iter().map(|m| m.zone.as_str()));
-        if only.is_none() && zones != places.iter().map(|(region, _)| region).collect() {
+
+        let is_single_region = places.iter().len() == 1;
+        let zones = BTreeSet::from_iter(self.members.iter().map(|member| member.zone.as_str()));
+        let regions = BTreeSet::from_iter(places.iter().map(|(region, _)| region));
+        if !is_single_region && zones != regions {
             return Err(RegionRefused::Zones(Vec::from_iter(zones).join(", ")));
         }
-        members.iter_mut().for_each(|m| m.zone = full_zone(only.or(Some(&m.zone)), &m.zone));
+
+        for member in members {
+            let region = if is_single_region { first_region } else { &member.zone };
+            member.zone = full_zone(Some(region), &member.zone);
+        }
         Ok(())
     }
 
-    /// Refuses a change after which a region has more places without a member than now.
-    pub(super) fn check_filled(&self, members: &[TopologyMember], places: &Places) -> Result<(), RegionRefused> {
-        places.iter().try_for_each(|(region, places)| {
-            let members = members.iter().filter(|m| m.is_normal() && m.region() == Some(region)).count();
-            let unfilled = usize::from(self.places.of(region)).saturating_sub(self.normal_in(Some(region)).count());
-            let is_allowed = members + unfilled >= places.into();
-            is_allowed.then_some(()).ok_or_else(|| RegionRefused::TooFewMembers {
-                region: region.into(),
-                members,
-                places,
-            })
-        })
+    /// Refuses a change after which a region has more replica slots without a member than it has now.
+    pub(super) fn check_slots_filled(
+        &self,
+        members_after: &[TopologyMember],
+        places_after: &Places,
+    ) -> Result<(), RegionRefused> {
+        for (region, slots) in places_after.iter() {
+            let members_now = self.normal_members_in(Some(region)).count();
+            let unfilled_now = usize::from(self.places.of(region)).saturating_sub(members_now);
+
+            let members =
+                members_after.iter().filter(|member| member.is_normal() && member.region() == Some(region)).count();
+            let unfilled_after = usize::from(slots).saturating_sub(members);
+
+            if unfilled_after > unfilled_now {
+                return Err(RegionRefused::TooFewMembers { region: region.into(), members, places: slots });
+            }
+        }
+        Ok(())
     }
 
-    /// Takes the places from regions without a survivor. If none is left, the survivors get places like founders.
+    /// During a recovery, takes the replica slots away from regions without a surviving member. If no slots remain, the
+    /// survivors get them as in a new cluster.
     pub(super) fn drop_lost_regions(&mut self) {
-        self.places = self.places.only(|region| self.normal_in(Some(region)).next().is_some());
+        self.places = self.places.only(|region| self.has_normal_member_in(region));
         if self.places.is_empty() {
-            self.places = Places::dealt(&self.normal_in_layout(), self.n);
+            self.places = Places::initial(&self.normal_layout_members(), self.n);
         }
     }
 }

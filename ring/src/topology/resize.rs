@@ -1,5 +1,15 @@
-//! A resize gives buckets with data another N. It is a move of every partition, with the same four phases: O are the
-//! first replicas by the old N, and O′ those by the new one (docs/decisions/0048-changing-the-n-of-a-bucket.md).
+//! Changes the N of buckets that already have data, which is called a *resize*
+//! (docs/decisions/0048-changing-the-n-of-a-bucket.md).
+//!
+//! The bucket property `n` is only the requested N. The N in force is in the topology, because switching at once could
+//! lose or hide writes. [`Topology::advance`] takes a resize through three stages:
+//!
+//! 1. It begins the resize, for all buckets whose requested N differs from the one in force.
+//! 2. Every partition moves through the same four [phases](Phase) as after a change of members. The old replicas are
+//!    the first nodes of its list by the old N, and the new replicas are the first nodes by the new N.
+//! 3. If an N was lowered, the former replicas *shed* (remove) their rows of the bucket. Then the resize ends.
+//!
+//! The default N is resized in the same way, and takes along the buckets that were created with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,12 +18,12 @@ use serde::{Deserialize, Serialize};
 use super::{Facts, Phase, Role, Topology};
 use crate::ids::{Epoch, PartitionId, ReplicationFactor};
 
-/// The N of a bucket before and after a resize. Mostly both are the same.
+/// The N of a bucket before and after a resize. Both are the same unless a resize is under way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Replication {
-    /// The number of replicas in O.
+    /// The number of old replicas.
     pub before: ReplicationFactor,
-    /// The number of replicas in O′.
+    /// The number of new replicas.
     pub after: ReplicationFactor,
 }
 
@@ -29,18 +39,19 @@ impl Replication {
         self.before != self.after
     }
 
-    /// The N of the replicas that reads ask in this phase, and the N of the others.
+    /// The N of the replicas that reads ask in this phase, and the N of the other set of replicas.
     pub fn in_phase(self, phase: Phase) -> (ReplicationFactor, ReplicationFactor) {
         if phase < Phase::Filled { (self.before, self.after) } else { (self.after, self.before) }
     }
 }
 
-/// The N with which a bucket began. It holds until the topology names the bucket in a resize.
+/// The N with which a bucket was created. It holds until the topology has a resize entry for the bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FirstN {
-    /// An N of its own.
+    /// The bucket was given an N of its own.
     Own(ReplicationFactor),
-    /// The default N, whatever resizes make of that. The number is the N with which the cluster was founded.
+    /// The bucket follows the default N, including resizes of the default. The number is the default with which the
+    /// cluster was bootstrapped.
     Default(ReplicationFactor),
 }
 
@@ -57,40 +68,47 @@ impl FirstN {
         n
     }
 
-    /// What counts for the bucket, of the values that resized buckets have.
-    pub(super) fn find<T: Copy>(self, bucket: &str, resized: &BTreeMap<String, T>) -> Option<T> {
-        let default = || resized.get(Topology::DEFAULTS).filter(|_| matches!(self, Self::Default(_)));
-        resized.get(bucket).or_else(default).copied()
+    /// Looks a bucket up in a map of resized buckets. A bucket without an entry of its own has the default's entry, if
+    /// it follows the default.
+    pub(super) fn resize_entry<T: Copy>(self, bucket: &str, resized: &BTreeMap<String, T>) -> Option<T> {
+        if let Some(entry) = resized.get(bucket) {
+            return Some(*entry);
+        }
+
+        match self {
+            Self::Default(_) => resized.get(Topology::DEFAULTS).copied(),
+            Self::Own(_) => None,
+        }
     }
 }
 
 /// The buckets whose N the voters decide. One resize is under way at a time, for any number of buckets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Resizes {
-    /// Every bucket that was ever resized, or has parted from the default N.
+    /// An entry for every bucket that was ever resized, or has stopped following the default N.
     pub(super) buckets: BTreeMap<String, Replication>,
-    /// The topology from which the last resize began. It names that resize.
+    /// The epoch of the topology from which the last resize began. It identifies that resize.
     pub(super) since: Epoch,
-    /// The partitions that do not have the new N for good yet.
+    /// The partitions whose move to the new N is not final yet.
     pub(super) pending: BTreeSet<PartitionId>,
 }
 
 impl Topology {
-    /// The name under which the default N is resized. No bucket has it.
+    /// The name under which the default N is resized. No bucket has this name.
     pub const DEFAULTS: &str = "";
 
-    /// The N of a bucket that began with `first`.
+    /// The N in force for a bucket. `first` is the N with which the bucket was created.
     pub fn replication(&self, bucket: &str, first: impl Into<FirstN>) -> Replication {
         let first = first.into();
         self.resize_of(bucket, first).unwrap_or(first.n().into())
     }
 
-    /// The N of a bucket that was ever resized, by its name or with the default N.
+    /// The N of a bucket that was ever resized, either by itself or along with the default N.
     pub fn resize_of(&self, bucket: &str, first: FirstN) -> Option<Replication> {
-        first.find(bucket, &self.resizes.buckets)
+        first.resize_entry(bucket, &self.resizes.buckets)
     }
 
-    /// The N of a bucket that was ever resized by its name.
+    /// The N of a bucket that has a resize entry of its own.
     pub fn resized(&self, bucket: &str) -> Option<Replication> {
         self.resizes.buckets.get(bucket).copied()
     }
@@ -100,7 +118,7 @@ impl Topology {
         self.resizes.buckets.iter().map(|(name, replication)| (name.as_str(), *replication))
     }
 
-    /// The N of the replicas that have all writes of a bucket with this N: the old one until every partition has moved.
+    /// How many replicas have all of a bucket's writes: the old N until every partition has moved, then the new one.
     pub fn filled(&self, n: Replication) -> ReplicationFactor {
         if self.resizes.pending.is_empty() { n.after } else { n.before }
     }
@@ -115,78 +133,124 @@ impl Topology {
         self.resizes.pending.contains(&partition)
     }
 
-    /// The name of the resize, once all partitions have moved and former replicas remove their rows.
+    /// The epoch that identifies the resize, if it is in its last stage: all partitions have moved, and the former
+    /// replicas remove their rows.
     pub fn shedding(&self) -> Option<Epoch> {
-        (self.resizes.pending.is_empty() && self.is_resizing()).then_some(self.resizes.since)
+        let is_shedding = self.resizes.pending.is_empty() && self.is_resizing();
+        is_shedding.then_some(self.resizes.since)
     }
 
-    /// Every N that a bucket can have in this partition, and every way in which one is resized there.
-    pub(super) fn factors_of(&self, partition: PartitionId) -> impl Iterator<Item = Replication> + use<> {
-        let resized = self.resizes.buckets.values().take_while(|_| self.is_resize_pending(partition));
-        let resized: BTreeSet<Replication> = resized.copied().filter(|n| n.changes()).collect();
-        ReplicationFactor::all().map(Replication::from).chain(resized)
+    /// Every [`Replication`] that a bucket can have in this partition: each constant N, and each change of N that is
+    /// under way there.
+    pub(super) fn possible_replications(&self, partition: PartitionId) -> impl Iterator<Item = Replication> + use<> {
+        let mut changing = BTreeSet::new();
+        if self.is_resize_pending(partition) {
+            changing.extend(self.resizes.buckets.values().copied().filter(|n| n.changes()));
+        }
+
+        ReplicationFactor::all().map(Replication::from).chain(changing)
     }
 
-    /// The number of members that must remain if one is given up. A resize cannot end while a replica is dead, so the N that
-    /// it gives up does not count.
+    /// The number of members that must remain when a dead member is removed.
+    ///
+    /// If a resize lowers the greatest N, the old N does not count. The resize cannot end while a replica is dead, so
+    /// the removal must not wait for its end.
     pub(super) fn n_after_resize(&self) -> ReplicationFactor {
         let widest = self.resized_buckets().filter(|(_, n)| n.before.max(n.after) == self.n);
         widest.map(|(_, n)| n.after).max().unwrap_or(self.n)
     }
 
-    /// Whether a resize can begin. It waits for other moves, whose receivers do not copy from all the sources that it needs.
+    /// Whether a resize is requested and can begin.
     pub(super) fn is_resize_due(&self, facts: &Facts) -> bool {
-        self.next.is_none() && !self.is_resizing() && self.wanted_resizes(facts).next().is_some()
+        // A resize waits for other moves, because their new replicas do not copy from all the old ones, as it requires.
+        if self.next.is_some() || self.is_resizing() {
+            return false;
+        }
+
+        facts.factors.iter().any(|(bucket, &requested)| self.new_resize_entry(bucket, requested, facts).is_some())
     }
 
-    /// A bucket that parts from the default N is named even if its N stays, so that no resize of the default takes it along.
-    fn wanted_resizes<'a>(&'a self, facts: &'a Facts) -> impl Iterator<Item = (String, Replication)> + 'a {
-        facts.factors.iter().filter_map(|(name, wanted)| {
-            let parts = facts.began_with_default.contains(name) && self.resized(name).is_none();
-            let first = if parts { FirstN::Default(wanted.before) } else { FirstN::Own(wanted.before) };
-            let before = self.replication(name, first).after;
-            (before != wanted.after || parts).then(|| (name.clone(), Replication { before, ..*wanted }))
-        })
+    /// The resize entry that a bucket needs, or `None` if it needs no new one. `requested` has the N with which the
+    /// bucket was created, and the N that it is to have.
+    fn new_resize_entry(&self, bucket: &str, requested: Replication, facts: &Facts) -> Option<Replication> {
+        let leaves_default = facts.began_with_default.contains(bucket) && self.resized(bucket).is_none();
+        let first = if leaves_default { FirstN::Default(requested.before) } else { FirstN::Own(requested.before) };
+        let n_in_force = self.replication(bucket, first).after;
+
+        // A bucket that stops following the default N gets an entry even if its N stays the same. Otherwise a later
+        // resize of the default would take it along.
+        if n_in_force == requested.after && !leaves_default {
+            return None;
+        }
+
+        Some(Replication { before: n_in_force, after: requested.after })
     }
 
-    /// Begins to resize all buckets that are to have another N. The table gets wider in the same move.
+    /// Begins to resize all buckets that are to have another N. If necessary, the layout gets a greater N in the same
+    /// move.
     pub(super) fn begin_resize(&mut self, facts: &Facts) {
-        let wanted: Vec<_> = self.wanted_resizes(facts).collect();
-        self.resizes.buckets.extend(wanted);
+        // All entries are computed before any is stored, because a bucket's entry can depend on the default's old one.
+        let mut entries = Vec::new();
+        for (bucket, &requested) in &facts.factors {
+            if let Some(entry) = self.new_resize_entry(bucket, requested, facts) {
+                entries.push((bucket.clone(), entry));
+            }
+        }
+        self.resizes.buckets.extend(entries);
+
+        // Nothing moves if buckets have only stopped following the default.
         if !self.is_resizing() {
             return;
         }
-        (self.resizes.since, self.resizes.pending) = (self.epoch, self.partitions().collect());
-        self.n = self.table_n(self.n);
+
+        self.resizes.since = self.epoch;
+        self.resizes.pending = self.partitions().collect();
+        self.n = self.layout_n_for(self.n);
         self.plan_moves();
     }
 
-    /// Takes a resize back if one of its buckets is to have another N by now, and no read has asked new replicas yet.
+    /// Cancels the resize if yet another N has been requested for one of its buckets, and no read has asked the new
+    /// replicas so far.
     pub(super) fn withdraw_resize(&mut self, facts: &Facts) {
-        let is_outdated = |(name, n): (&str, Replication)| {
-            n.changes() && facts.factors.get(name).is_some_and(|wanted| wanted.after != n.after)
-        };
-        let is_early = |partition| self.is_resize_pending(partition) && self.phase(partition) < Phase::Filled;
-        if self.resized_buckets().any(is_outdated) && self.partitions().all(is_early) {
-            self.resizes.buckets.values_mut().for_each(|n| n.after = n.before);
-            self.resizes.pending.clear();
-            self.phases.fill(Phase::Old);
-            self.plan_moves();
+        let is_outdated = self.resized_buckets().any(|(bucket, n)| {
+            n.changes() && facts.factors.get(bucket).is_some_and(|requested| requested.after != n.after)
+        });
+        if !is_outdated {
+            return;
         }
+
+        let reads_old_replicas = |partition| self.is_resize_pending(partition) && self.phase(partition) < Phase::Filled;
+        if !self.partitions().all(reads_old_replicas) {
+            return;
+        }
+
+        for n in self.resizes.buckets.values_mut() {
+            n.after = n.before;
+        }
+        self.resizes.pending.clear();
+        self.phases.fill(Phase::Old);
+        self.plan_moves();
     }
 
-    /// The N of a table that has at least this N, and room for the resized buckets.
-    pub(super) fn table_n(&self, n: ReplicationFactor) -> ReplicationFactor {
-        self.resized_buckets().flat_map(|(_, n)| [n.before, n.after]).fold(n, ReplicationFactor::max)
+    /// The N that the layout needs: at least `n`, and enough for every resized bucket before and after its resize.
+    pub(super) fn layout_n_for(&self, n: ReplicationFactor) -> ReplicationFactor {
+        let resized = self.resized_buckets().flat_map(|(_, replication)| [replication.before, replication.after]);
+        resized.fold(n, ReplicationFactor::max)
     }
 
-    /// Ends the resize once no former replica has rows left.
+    /// Ends the resize once all partitions have moved, and no former replica has rows left.
     pub(super) fn end_resize(&mut self, facts: &Facts) {
         let Some(resize) = self.shedding() else { return };
-        let is_lowered = self.resized_buckets().any(|(_, n)| n.after < n.before);
+
+        let lowers_n = self.resized_buckets().any(|(_, n)| n.after < n.before);
         let mut members = self.members.iter().filter(|member| member.role != Role::Lost);
-        if !is_lowered || members.all(|member| facts.shed.get(&member.id) == Some(&resize)) {
-            self.resizes.buckets.values_mut().for_each(|n| n.before = n.after);
+        let have_all_shed = members.all(|member| facts.shed.get(&member.id) == Some(&resize));
+        if lowers_n && !have_all_shed {
+            return;
+        }
+
+        for n in self.resizes.buckets.values_mut() {
+            n.before = n.after;
         }
     }
 }

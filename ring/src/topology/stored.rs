@@ -1,5 +1,12 @@
-//! The serialised form of a topology, for files and messages, and its checks.
+//! The serialised form of a topology, for files and messages, and the checks that run when one is read.
+//!
+//! Serde converts every [`Topology`] to and from a [`StoredTopology`]. Other code indexes a topology's lists without
+//! checking them, so an invalid topology is refused here.
+//!
+//! Earlier releases must still be able to read the binary form. The newer fields therefore appear [only in
+//! JSON](only_in_json). A binary message carries them at its end, and its decoder sets them afterwards.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -19,7 +26,7 @@ pub enum TopologyError {
     /// A name is empty, too long, or used twice.
     #[error("the name {0:?} is empty, longer than 255 bytes, or used twice")]
     Name(String),
-    /// The version is 0, or a partition has changed later than the whole.
+    /// An epoch has the version 0, or a partition's fence is later than the topology's epoch.
     #[error("epoch {0} is not possible here")]
     Epoch(u64),
     /// The voters are not 1, 3 or 5 different members that stay.
@@ -39,20 +46,21 @@ pub enum TopologyError {
     /// A partition has left the phase `Old` although its replicas stay the same.
     #[error("partition {0} has begun to move, but its owners stay the same")]
     Phase(u16),
-    /// A partition waits for a resize that cannot move it.
+    /// A partition is waiting for a change of N, but the partition does not exist or there is no next layout.
     #[error("partition {0} waits for a resize, but there is no such move")]
     Resize(u16),
-    /// The regions of the members do not fit each other, or the places.
+    /// The regions of the members do not fit each other, or the replica slots.
     #[error("all members need a region, or none, and a region with places needs a member")]
     Regions,
-    /// A founder has a region, and another one may not know of regions.
+    /// An initial member has a region, but another one may run a release without regions.
     #[error("regions need cluster version 8")]
     Version,
-    /// N is above seven, and a founder may not know of that.
+    /// N is above seven, but an initial member may run a release that allows only seven.
     #[error("more than 7 owners need cluster version 9")]
     Replicas,
 }
 
+/// See [`Topology`] for the meaning of the fields. Its `phases` and `ahead` are stored together, as `phases`.
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "Topology")]
 pub(super) struct StoredTopology {
@@ -95,7 +103,7 @@ enum StoredPhase {
 }
 
 impl StoredPhase {
-    fn of(phase: Phase, ahead: Option<&ReplicationFactor>) -> Self {
+    fn new(phase: Phase, ahead: Option<&ReplicationFactor>) -> Self {
         match phase {
             Phase::Old => Self::Old,
             Phase::Filling => Self::Filling,
@@ -113,6 +121,7 @@ impl StoredPhase {
         }
     }
 
+    /// The greatest N for which a partition in `Filled` is already `New`, if there is one.
     fn ahead(self) -> Option<ReplicationFactor> {
         if let Self::NewUpTo(n) = self { Some(n) } else { None }
     }
@@ -120,25 +129,25 @@ impl StoredPhase {
 
 impl From<Topology> for StoredTopology {
     fn from(topology: Topology) -> Self {
-        let stored = |(partition, phase): (_, &Phase)| StoredPhase::of(*phase, topology.ahead.get(&partition));
-        let phases = topology.partitions().zip(&topology.phases).map(stored).collect();
-        let Topology { epoch, recovery_id, voters, members, n, current, next, since, version, .. } = topology;
-        let (requested_by, resizes, former) = (topology.requested_by, topology.resizes, topology.former);
-        let (current, next) = (Arc::unwrap_or_clone(current), next.map(Arc::unwrap_or_clone));
+        let partitions_with_phases = topology.partitions().zip(&topology.phases);
+        let phases = partitions_with_phases
+            .map(|(partition, phase)| StoredPhase::new(*phase, topology.ahead.get(&partition)))
+            .collect();
+
         Self {
-            epoch,
-            recovery_id,
-            voters,
-            members,
-            n,
-            current,
-            next,
+            epoch: topology.epoch,
+            recovery_id: topology.recovery_id,
+            voters: topology.voters,
+            members: topology.members,
+            n: topology.n,
+            current: Arc::unwrap_or_clone(topology.current),
+            next: topology.next.map(Arc::unwrap_or_clone),
             phases,
-            since,
-            requested_by,
-            resizes,
-            version,
-            former,
+            since: topology.since,
+            requested_by: topology.requested_by,
+            resizes: topology.resizes,
+            version: topology.version,
+            former: topology.former,
             places: topology.places,
             losses: topology.losses,
             compatibility: topology.compatibility,
@@ -150,90 +159,126 @@ impl TryFrom<StoredTopology> for Topology {
     type Error = TopologyError;
 
     fn try_from(stored: StoredTopology) -> Result<Self, TopologyError> {
-        let StoredTopology { epoch, recovery_id, voters, members, n, current, next, phases, since, version, .. } =
-            stored;
-        let (requested_by, resizes, former) = (stored.requested_by, stored.resizes, stored.former);
-        let ahead = current.partitions().all().zip(&phases).filter_map(|(at, phase)| Some((at, phase.ahead()?)));
-        let (ahead, current, next) = (ahead.collect(), Arc::new(current), next.map(Arc::new));
-        Self {
-            epoch,
-            recovery_id,
-            voters,
-            members,
-            n,
-            current,
-            next,
-            phases: phases.into_iter().map(StoredPhase::phase).collect(),
+        let mut ahead = BTreeMap::new();
+        for (partition, phase) in stored.current.partitions().all().zip(&stored.phases) {
+            if let Some(n) = phase.ahead() {
+                ahead.insert(partition, n);
+            }
+        }
+
+        let topology = Self {
+            epoch: stored.epoch,
+            recovery_id: stored.recovery_id,
+            voters: stored.voters,
+            members: stored.members,
+            n: stored.n,
+            current: Arc::new(stored.current),
+            next: stored.next.map(Arc::new),
+            phases: stored.phases.into_iter().map(StoredPhase::phase).collect(),
             ahead,
-            since,
-            requested_by,
-            resizes,
-            version,
-            former,
+            since: stored.since,
+            requested_by: stored.requested_by,
+            resizes: stored.resizes,
+            version: stored.version,
+            former: stored.former,
             places: stored.places,
             losses: stored.losses,
             compatibility: stored.compatibility,
-        }
-        .checked()
+        };
+        topology.checked()
     }
 }
 
 impl Topology {
     /// Returns this topology if it is valid.
     pub(super) fn checked(self) -> Result<Self, TopologyError> {
-        check_members(&self.members.iter().map(TopologyMember::in_layout).collect::<Vec<_>>())?;
+        check_members(&self.all_layout_members())?;
         self.check_names()?;
-        // A message has the places at its end. They are checked when they are set.
+
+        // A binary message has the replica slots at its end, so they are still empty here. `set_places` checks them.
         if !self.places.is_empty() {
             self.check_places()?;
         }
         self.check_voters()?;
-        self.check_partitions()?;
+
+        self.check_partition_counts()?;
+        self.check_epochs()?;
         self.check_resize()?;
-        self.partitions().try_for_each(|partition| self.check_partition(partition))?;
+        for partition in self.partitions() {
+            self.check_partition(partition)?;
+        }
+
         Ok(self)
     }
 
     fn check_names(&self) -> Result<(), TopologyError> {
-        let present = self.members.iter().filter(|m| m.role != Role::Lost);
-        let mut names: Vec<&str> = present.map(|m| m.name.as_str()).collect();
+        // A lost member may have the same name as the node that replaces it.
+        let not_lost = self.members.iter().filter(|member| member.role != Role::Lost);
+        let mut names: Vec<&str> = not_lost.map(|member| member.name.as_str()).collect();
         names.sort_unstable();
-        let twice = names.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0]);
-        let valid = |name: &str| (1..=TopologyMember::NAME_BYTES_MAX).contains(&name.len());
-        let invalid = self.members.iter().map(|m| m.name.as_str()).find(|name| !valid(name));
-        twice.or(invalid).map_or(Ok(()), |name| Err(TopologyError::Name(name.into())))
+        if let Some(pair) = names.windows(2).find(|pair| pair[0] == pair[1]) {
+            return Err(TopologyError::Name(pair[0].into()));
+        }
+
+        for member in &self.members {
+            if !(1..=TopologyMember::NAME_BYTES_MAX).contains(&member.name.len()) {
+                return Err(TopologyError::Name(member.name.clone()));
+            }
+        }
+        Ok(())
     }
 
     fn check_voters(&self) -> Result<(), TopologyError> {
-        let ascending = self.voters.windows(2).all(|pair| pair[0] < pair[1]);
-        let normal = self.voters.iter().all(|voter| self.has_role(*voter, Role::Normal));
-        let valid = matches!(self.voters.len(), 1 | 3 | 5) && ascending && normal;
-        if valid { Ok(()) } else { Err(TopologyError::Voters) }
+        let is_count_valid = matches!(self.voters.len(), 1 | 3 | 5);
+        let are_ascending = self.voters.windows(2).all(|pair| pair[0] < pair[1]);
+        let are_normal = self.voters.iter().all(|voter| self.has_role(*voter, Role::Normal));
+
+        if is_count_valid && are_ascending && are_normal { Ok(()) } else { Err(TopologyError::Voters) }
     }
 
-    fn check_partitions(&self) -> Result<(), TopologyError> {
+    /// Checks that both layouts, the phases and the fences have the same number of partitions.
+    fn check_partition_counts(&self) -> Result<(), TopologyError> {
         let partitions = self.current.partitions();
         let count = usize::from(partitions.get());
-        let phases = if self.next.is_some() { count } else { 0 };
-        if self.goal().partitions() != partitions || self.phases.len() != phases || self.since.len() != count {
+        let phase_count = if self.next.is_some() { count } else { 0 };
+
+        if self.goal().partitions() != partitions || self.phases.len() != phase_count || self.since.len() != count {
             return Err(TopologyError::PartitionCount);
         }
-        let possible = |epoch: &Epoch| epoch.version() > 0 && *epoch <= self.epoch;
-        let impossible = self.since.iter().chain([&self.epoch]).find(|epoch| !possible(epoch));
-        impossible.map_or(Ok(()), |epoch| Err(TopologyError::Epoch(epoch.0)))
+        Ok(())
     }
 
+    /// Checks the fence of each partition, and the topology's own epoch.
+    fn check_epochs(&self) -> Result<(), TopologyError> {
+        for &epoch in self.since.iter().chain([&self.epoch]) {
+            if epoch.version() == 0 || epoch > self.epoch {
+                return Err(TopologyError::Epoch(epoch.0));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the partitions which wait for a change of N exist, and that there is a move to carry it out.
     fn check_resize(&self) -> Result<(), TopologyError> {
-        let can_move = |last: &&PartitionId| last.0 < self.current.partitions().get() && self.next.is_some();
-        let stuck = self.resizes.pending.last().filter(|last| !can_move(last));
-        stuck.map_or(Ok(()), |partition| Err(TopologyError::Resize(partition.0)))
+        let Some(highest) = self.resizes.pending.last() else { return Ok(()) };
+
+        let exists = highest.0 < self.current.partitions().get();
+        if !exists || self.next.is_none() {
+            return Err(TopologyError::Resize(highest.0));
+        }
+        Ok(())
     }
 
     fn check_partition(&self, partition: PartitionId) -> Result<(), TopologyError> {
-        if self.phase(partition) != Phase::Old && !self.moves(partition) {
+        if self.phase(partition) != Phase::Old && !self.needs_move(partition) {
             return Err(TopologyError::Phase(partition.0));
         }
-        let stranger = self.replicas_in_force(partition).find(|replica| self.member(*replica).is_none());
-        stranger.map_or(Ok(()), |replica| Err(TopologyError::Replica { partition: partition.0, replica }))
+
+        for replica in self.replicas_in_force(partition) {
+            if self.member(replica).is_none() {
+                return Err(TopologyError::Replica { partition: partition.0, replica });
+            }
+        }
+        Ok(())
     }
 }

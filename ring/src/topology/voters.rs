@@ -1,4 +1,15 @@
-//! Which members decide on the next topology (T1).
+//! Chooses the voters: the 1, 3 or 5 members that decide on the next topology (T1).
+//!
+//! They are chosen at bootstrap, and again whenever the members or the regions' replica slots change. Only *normal*
+//! members qualify, which are neither leaving nor lost. Voters are spread over regions and zones, so that one failure
+//! takes as few of them as possible.
+//!
+//! The *final voters* are the ones that the replica slots call for. When the slots move to other regions, the voters
+//! follow only after the data. Otherwise this could happen:
+//!
+//! 1. The slots move from `eu` to `us`, and so do the voters.
+//! 2. While partitions are copied, their writes need replicas in both regions. Then the link fails.
+//! 3. The voters in `us` cannot tell the old replicas in `eu` to continue alone, so neither region accepts writes.
 
 use std::collections::BTreeSet;
 
@@ -6,84 +17,121 @@ use super::{Topology, TopologyMember};
 use crate::ids::NodeId;
 use crate::regions::FAULT_TOLERANT;
 
+/// How suitable a member is as the next voter. The lowest rank wins, and the fields are compared in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct VoterRank {
+    voters_in_region: usize,
+    /// The position of the member's region in the order of the replica slots.
+    region_position: Option<usize>,
+    voters_in_zone: usize,
+    /// False for a present voter, which therefore stays even if it is down.
+    is_new_voter: bool,
+    is_down: bool,
+    id: NodeId,
+}
+
 impl Topology {
-    /// Chooses the voters. They stay in their regions while the data moves to other ones. If the link failed meanwhile, voters that
-    /// had gone ahead could not tell the old replicas to go on without the new ones, and neither side would take writes.
+    /// Chooses the voters. They stay in their present regions until they may move, if enough members remain there.
     pub(super) fn choose_voters(&mut self, down: &BTreeSet<NodeId>) {
-        let regions = BTreeSet::from_iter(self.voters.iter().map(|voter| self.region(*voter)));
-        let staying = Vec::from_iter(self.members.iter().filter(|m| m.is_normal() && regions.contains(&m.region())));
-        let can_stay = staying.len() >= self.voters.len().clamp(1, FAULT_TOLERANT);
-        self.voters = match can_stay && !self.may_voters_move(down) {
-            true => self.voters_among(&staying, down),
-            false => self.final_voters(down),
+        let voter_regions = BTreeSet::from_iter(self.voters.iter().map(|voter| self.region(*voter)));
+        let in_voter_regions = Vec::from_iter(
+            self.members.iter().filter(|member| member.is_normal() && voter_regions.contains(&member.region())),
+        );
+        let can_stay = in_voter_regions.len() >= self.voters.len().clamp(1, FAULT_TOLERANT);
+
+        self.voters = if can_stay && !self.may_voters_move(down) {
+            self.voters_among(&in_voter_regions, down)
+        } else {
+            self.final_voters(down)
         };
     }
 
-    /// Whether the voters have stayed behind, and can follow the data now.
-    pub(super) fn are_voters_due(&self, down: &BTreeSet<NodeId>) -> bool {
-        let regions = |voters: &[NodeId]| {
-            let mut regions = Vec::from_iter(voters.iter().map(|voter| self.region(*voter)));
-            regions.sort_unstable();
-            regions
-        };
-        !self.places.is_empty()
-            && regions(&self.final_voters(down)) != regions(&self.voters)
-            && self.may_voters_move(down)
+    /// Whether the voters have stayed behind in their regions, and can follow the data now.
+    pub(super) fn should_voters_move(&self, down: &BTreeSet<NodeId>) -> bool {
+        if self.places.is_empty() {
+            return false;
+        }
+
+        let final_regions = self.sorted_regions_of(&self.final_voters(down));
+        final_regions != self.sorted_regions_of(&self.voters) && self.may_voters_move(down)
     }
 
+    /// The region of each of these nodes, sorted and with duplicates.
+    fn sorted_regions_of(&self, nodes: &[NodeId]) -> Vec<Option<&str>> {
+        let mut regions = Vec::from_iter(nodes.iter().map(|node| self.region(*node)));
+        regions.sort_unstable();
+        regions
+    }
+
+    /// Whether no data is moving between regions, and the final voters could take over.
     fn may_voters_move(&self, down: &BTreeSet<NodeId>) -> bool {
         let is_data_moving = self.next.is_some() && self.partitions().any(|partition| self.changes_regions(partition));
         !is_data_moving && self.are_final_voters_up(down)
     }
 
-    /// Whether the voters that the places call for could decide.
+    /// Whether a majority of the final voters is up, so that they could decide.
     pub(super) fn are_final_voters_up(&self, down: &BTreeSet<NodeId>) -> bool {
         let voters = self.final_voters(down);
-        voters.iter().filter(|voter| !down.contains(voter)).count() > voters.len() / 2
+        let up = voters.iter().filter(|voter| !down.contains(voter)).count();
+        up > voters.len() / 2
     }
 
     fn final_voters(&self, down: &BTreeSet<NodeId>) -> Vec<NodeId> {
-        self.voters_among(&self.candidates(), down)
+        self.voters_among(&self.final_voter_candidates(), down)
     }
 
-    /// 1, 3 or 5 voters, in as many regions and then zones as possible. The present ones stay where that allows it, also those
-    /// that are down. Among the others, nodes that are up come first.
+    /// Picks 1, 3 or 5 of the candidates, one at a time by their [rank](VoterRank). The result is sorted by id.
     fn voters_among(&self, candidates: &[&TopologyMember], down: &BTreeSet<NodeId>) -> Vec<NodeId> {
-        let mut voters: Vec<&TopologyMember> = Vec::new();
+        let mut chosen: Vec<&TopologyMember> = Vec::new();
         for _ in 0..voter_count(candidates.len()) {
-            let rank = |m: &&&TopologyMember| {
-                let region = (in_region_of(m, &voters), m.region().and_then(|region| self.places.position(region)));
-                let neighbours = voters.iter().filter(|voter| voter.zone == m.zone).count();
-                (region, neighbours, !self.voters.contains(&m.id), down.contains(&m.id), m.id)
-            };
-            let free = candidates.iter().filter(|m| !voters.contains(*m));
-            voters.extend(free.min_by_key(rank).copied());
+            let remaining = candidates.iter().copied().filter(|candidate| !chosen.contains(candidate));
+            if let Some(best) = remaining.min_by_key(|candidate| self.voter_rank(candidate, &chosen, down)) {
+                chosen.push(best);
+            }
         }
-        // One voter in each of three regions outlives the loss of any. Five do not if most are in one.
-        if self.outlives_a_region() && voters.iter().any(|voter| in_region_of(voter, &voters) > voters.len() / 2) {
-            voters.truncate(FAULT_TOLERANT);
+
+        // Three voters in three regions survive the loss of any region. Five do not if most of them are in one region.
+        let has_one_region_majority = chosen.iter().any(|voter| count_in_region_of(voter, &chosen) > chosen.len() / 2);
+        if self.can_survive_loss_of_region() && has_one_region_majority {
+            chosen.truncate(FAULT_TOLERANT);
         }
-        voters.sort_unstable_by_key(|voter| voter.id);
-        voters.iter().map(|voter| voter.id).collect()
+
+        chosen.sort_unstable_by_key(|voter| voter.id);
+        chosen.iter().map(|voter| voter.id).collect()
     }
 
-    /// The normal members of the regions with places. Of two regions one has the majority anyway. Voters in the other would
-    /// only make it need more of its own during a cut, so the first region has all, unless it is too small.
-    fn candidates(&self) -> Vec<&TopologyMember> {
-        let first = Vec::from_iter(self.normal_in(self.places.first()));
-        if !self.outlives_a_region() && first.len() >= FAULT_TOLERANT {
-            return first;
+    fn voter_rank(&self, member: &TopologyMember, chosen: &[&TopologyMember], down: &BTreeSet<NodeId>) -> VoterRank {
+        VoterRank {
+            voters_in_region: count_in_region_of(member, chosen),
+            region_position: member.region().and_then(|region| self.places.position(region)),
+            voters_in_zone: chosen.iter().filter(|voter| voter.zone == member.zone).count(),
+            is_new_voter: !self.voters.contains(&member.id),
+            is_down: down.contains(&member.id),
+            id: member.id,
         }
-        let has_places = |m: &&TopologyMember| m.region().is_none_or(|region| self.places.of(region) > 0);
-        self.members.iter().filter(|m| m.is_normal()).filter(has_places).collect()
     }
 
-    fn outlives_a_region(&self) -> bool {
+    /// The members among which the final voters are chosen: the normal members of regions that have replica slots.
+    fn final_voter_candidates(&self) -> Vec<&TopologyMember> {
+        // With two regions, one has the majority of the voters anyway. Voters in the other would only make it need more
+        // of its own while the link is cut. So the first region has all voters, unless it is too small.
+        let in_first_region = Vec::from_iter(self.normal_members_in(self.places.first()));
+        if !self.can_survive_loss_of_region() && in_first_region.len() >= FAULT_TOLERANT {
+            return in_first_region;
+        }
+
+        let has_slots = |member: &TopologyMember| member.region().is_none_or(|region| self.places.of(region) > 0);
+        self.members.iter().filter(|member| member.is_normal() && has_slots(member)).collect()
+    }
+
+    /// Whether enough regions have replica slots for the voters to survive the loss of any one.
+    fn can_survive_loss_of_region(&self) -> bool {
         self.places.iter().len() >= FAULT_TOLERANT
     }
 }
 
-fn in_region_of(member: &TopologyMember, voters: &[&TopologyMember]) -> usize {
+/// The number of `voters` that are in the same region as `member`.
+fn count_in_region_of(member: &TopologyMember, voters: &[&TopologyMember]) -> usize {
     voters.iter().filter(|voter| voter.region() == member.region()).count()
 }
 
