@@ -1,15 +1,19 @@
-//! Hands a request to one node after the other: a write to its coordinator, or a request on a register to its leader.
+//! Hands a request to one candidate node after another, and decides how long each of them has.
 //!
-//! A node must begin within the time that it is given, or refuse. So only the node that was asked last can still begin, and only
-//! until it replies or that time is over. What the replies mean differs between the two kinds of requests.
+//! Two state machines use a [`Forwarder`]: a write that goes to a replica which coordinates it, and a request on a
+//! register that goes to its leader. They send the messages and interpret the replies themselves.
 //!
-//! A node keeps its turn for as long as a successor would need its vote (C22).
+//! A node must begin a forwarded request within the time that it is given, or refuse it. So only the node that was
+//! asked last can still begin, and only until it replies or that time is over. The time for which a node has the
+//! request, until the next node is asked, is its *turn*. Three rules change the length of a turn:
 //!
-//! A leader, and the judge of a condition, must be the same for all nodes. Such a *common* node also keeps its turn for as long as the
-//! [pace](crate::pace) of the other replicas explains its delay. If its time to begin was too short, it is asked again.
-//!
-//! The first attempt is *brief*: its node has only the failover delay to begin. So the next node can be asked that early if the first
-//! one has stalled (C20). A node that is merely late refuses the brief attempt, and is asked again with the full time.
+//! - A late node keeps its turn for as long as the next node would need its vote anyway (C22).
+//! - All nodes must choose the same leader for a key, and the same evaluator for its conditions. Such a *common node*
+//!   also keeps its turn for as long as the other replicas are slow enough to explain its delay (see
+//!   [`pace`](crate::pace)). If its time to begin was too short, it is asked again.
+//! - The first attempt is *brief*: its node has only the short failover delay to begin. If that node has stalled, the
+//!   next one can therefore be asked early (C20). A node that is merely late refuses the brief attempt, and is asked
+//!   again with the full time.
 
 use rondo_ring::view::NodeList;
 use rondo_ring::{NodeId, View};
@@ -24,30 +28,30 @@ use crate::pace::{Awaited, Measure, PACE_MAX, STALL_CHECK_INTERVAL};
 use crate::plan::{Plan, Votes};
 use crate::timers::{CLIENT_PATIENCE_MIN, Timers};
 
-/// How often a common node is asked in a row.
+/// How often in a row a common node is asked, at most.
 const ASKS_MAX: u8 = 4;
 
 /// The nodes that were asked to carry out a request, and those that are left.
 #[derive(Debug, Default)]
 pub(crate) struct Forwarder {
-    /// Nodes that were not asked yet, the next one last.
+    /// The nodes that were not asked yet, in reverse order: the next one is last.
     pub(crate) candidates: NodeList,
     /// All nodes that were asked, in that order.
     pub(crate) asked: SmallVec<NodeId, 2>,
-    /// Those that have not replied.
+    /// The nodes that were asked and have not replied.
     pub(crate) waiting: SmallVec<NodeId, 3>,
     /// When the next node is asked.
     pub(crate) next_ask_at: Now,
-    /// The node that may begin the request until then.
+    /// The node that may still begin the request, until `next_ask_at`.
     may_begin: Option<NodeId>,
-    /// When the next node would be asked if the other replicas were quick.
+    /// When the next node would be asked if the current turn were not extended.
     due_at: Now,
-    /// Whether all nodes must choose the same one.
+    /// Whether all nodes must choose the same candidate.
     pub(crate) seeks_common_node: bool,
-    /// The votes that the node needs which carries out the request.
+    /// The votes that a candidate needs to carry out the request.
     pub(crate) votes: Votes,
-    /// The node that was asked last.
-    turn: Option<ForwardAttempt>,
+    /// The turn of the node that was asked last.
+    turn: Option<CandidateTurn>,
     /// Whether the next attempt may be brief.
     pub(crate) may_be_brief: bool,
     /// Set while the last attempt is a brief one.
@@ -63,30 +67,32 @@ struct BriefAttempt {
     check_at: Now,
 }
 
-/// The time in which one node has the request.
+/// The time in which one node has the request. It continues if the same node is asked again.
 #[derive(Clone, Copy, Debug)]
-struct ForwardAttempt {
+struct CandidateTurn {
     node: NodeId,
     began: Now,
+    /// How often the node was asked in this turn.
     asks: u8,
     /// How long the turn lasts if the other replicas are quick.
-    patience: Now,
-    /// How long it lasts because a successor would be no quicker.
-    excused: Now,
+    normal_length: Now,
+    /// How long the turn may last because the next node would be no quicker.
+    extended_length: Now,
+    /// When the node is next compared with the other replicas.
     compare_at: Now,
-    interval: Now,
+    compare_interval: Now,
 }
 
 /// How a node has failed a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Setback {
-    /// The request has come too late. After a stall of either node, it only seems so.
+    /// The request has arrived too late to begin. After a stall of either node, it may only seem late.
     Expired,
     /// The node has not got its votes, or its store was not ready in time.
     Unfinished,
 }
 
-/// The times that a forwarded request carries. Both count from when it is sent.
+/// The time limits that a forwarded request carries. Both count from when it is sent.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     pub(crate) remaining_ms: u32,
@@ -94,84 +100,134 @@ pub(crate) struct Limits {
 }
 
 impl Forwarder {
-    /// Begins with these nodes, in this order. A node that was asked before may still begin.
+    /// Starts over with these candidates, in this order. A node that was asked before may still begin the request.
     pub(crate) fn begin(&mut self, candidates: NodeList) {
         self.asked.clear();
         self.waiting.clear();
         self.replace_candidates(candidates);
 
-        // The reply of that node is no longer awaited, so only its time to begin is left of its turn.
+        // The reply of the last node is no longer awaited, so all that is left of its turn is its time to begin.
         self.turn = None;
         self.next_ask_at = self.due_at;
     }
 
-    /// Goes on with these nodes, except those that were asked before.
+    /// Continues with these candidates, in this order, except those that were already asked.
     pub(crate) fn replace_candidates(&mut self, candidates: NodeList) {
         self.candidates = candidates.into_iter().rev().filter(|node| !self.asked.contains(node)).collect();
     }
 
-    /// Notes that the request is sent to a node now, and gives it time according to its distance.
+    /// Notes that the request is sent to a node now, and returns the limits to send with it. A distant node gets more
+    /// time.
     pub(crate) fn ask(&mut self, to: NodeId, view: &View, timers: &Timers, now: Now, deadline: Now) -> Limits {
         let timers = timers.reaching(view.distance(to));
-        let mut patience = timers.forward_patience();
-        let is_brief = std::mem::take(&mut self.may_be_brief) && !self.candidates.is_empty();
-        let delay = timers.failover_delay(view).filter(|_| is_brief);
-        self.brief = delay.map(|delay| BriefAttempt { node: to, begin_until: now + delay, check_at: now + delay });
 
-        // Only a common node is compared with the pace of the other replicas, which takes a while to measure.
-        let (compare_at, interval) = match self.seeks_common_node {
-            true => (now + patience / 2, timers.comparison_interval()),
-            false => (now + patience, timers.retry_pause()),
-        };
-        let new = ForwardAttempt { node: to, began: now, asks: 0, patience, excused: Now::ZERO, compare_at, interval };
-        let turn = self.turn.filter(|turn| turn.node == to).unwrap_or(new);
-        self.turn = Some(ForwardAttempt { asks: turn.asks.saturating_add(1), compare_at, ..turn });
+        // A brief attempt is of use only if there is another candidate to turn to.
+        let is_brief = self.may_be_brief && !self.candidates.is_empty();
+        self.may_be_brief = false;
+        let brief_time = if is_brief { timers.failover_delay(view) } else { None };
+        self.brief = brief_time.map(|time| BriefAttempt { node: to, begin_until: now + time, check_at: now + time });
 
-        // Not at first: if the node hangs, no other one can be asked before this time is over.
-        patience = patience.max(turn.excused.min(CLIENT_PATIENCE_MIN));
+        // A node whose turn was extended gets more time when it is asked again. It does not get that time at first,
+        // because if it hangs, no other node can be asked until the time is over.
+        let turn = self.begin_or_continue_turn(to, &timers, now);
+        let extension = turn.extended_length.min(CLIENT_PATIENCE_MIN);
+        let patience = timers.forward_patience().max(extension);
 
         self.asked.push(to);
         self.waiting.push(to);
-        (self.may_begin, self.due_at, self.next_ask_at) = (Some(to), now + patience, now + patience);
+        self.may_begin = Some(to);
+        self.due_at = now + patience;
+        self.next_ask_at = self.due_at;
+
         let remaining = deadline.saturating_sub(now);
-        let ms = |time: Now| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
-        Limits { remaining_ms: ms(remaining), start_within_ms: ms(remaining.min(delay.unwrap_or(patience))) }
+        let start_within = brief_time.unwrap_or(patience).min(remaining);
+        Limits { remaining_ms: saturating_ms(remaining), start_within_ms: saturating_ms(start_within) }
     }
 
-    /// Notes a reply. Returns false if none was expected of the node. A request that was lost on its way may still arrive.
+    /// Counts one more request in the turn of this node, and returns that turn.
+    fn begin_or_continue_turn(&mut self, node: NodeId, timers: &Timers, now: Now) -> CandidateTurn {
+        let patience = timers.forward_patience();
+
+        // Only a common node is compared with the pace of the other replicas. That takes a while to measure, so it
+        // starts half-way through the turn.
+        let compare_at = if self.seeks_common_node { now + patience / 2 } else { now + patience };
+        let compare_interval = if self.seeks_common_node { timers.comparison_interval() } else { timers.retry_pause() };
+
+        let turn = match self.turn {
+            Some(turn) if turn.node == node => CandidateTurn { asks: turn.asks.saturating_add(1), compare_at, ..turn },
+            _ => CandidateTurn {
+                node,
+                began: now,
+                asks: 1,
+                normal_length: patience,
+                extended_length: Now::ZERO,
+                compare_at,
+                compare_interval,
+            },
+        };
+        self.turn = Some(turn);
+        turn
+    }
+
+    /// Notes a reply. Returns false if none was expected from the node.
     pub(crate) fn take_reply(&mut self, from: NodeId, result: &Result<ReplicaReply, ReplicaError>) -> bool {
         let Some(index) = self.waiting.iter().position(|&node| node == from) else { return false };
         self.waiting.remove(index);
+
         if self.may_begin == Some(from) {
-            if let (Some(brief), Err(_)) = (self.brief, result) {
-                self.due_at = brief.begin_until;
-            }
-            self.next_ask_at = self.due_at;
+            self.end_turn(result);
         }
-        self.may_begin.take_if(|node| *node == from && matches!(result, Ok(_) | Err(ReplicaError::NotSent)));
         true
     }
 
-    /// Sets when the next node is asked. One that may still begin keeps all of its time.
+    /// Ends the wait for the current node. At most its time to begin is left.
+    fn end_turn(&mut self, result: &Result<ReplicaReply, ReplicaError>) {
+        if let Some(brief) = self.brief
+            && result.is_err()
+        {
+            self.due_at = brief.begin_until;
+        }
+        self.next_ask_at = self.due_at;
+
+        match result {
+            Ok(_) | Err(ReplicaError::NotSent) => self.may_begin = None,
+            // The request may still arrive, so the node may still begin it.
+            Err(ReplicaError::Lost | ReplicaError::TimedOut) => {}
+        }
+    }
+
+    /// Sets when the next node is asked. A node that may still begin keeps all of its time.
     pub(crate) fn wait_until(&mut self, at: Now) {
-        (self.due_at, self.next_ask_at) =
-            if self.may_begin() { (at.max(self.due_at), at.max(self.next_ask_at)) } else { (at, at) };
+        if self.may_begin() {
+            self.due_at = self.due_at.max(at);
+            self.next_ask_at = self.next_ask_at.max(at);
+        } else {
+            self.due_at = at;
+            self.next_ask_at = at;
+        }
     }
 
-    /// The turn of a node whose reply is outstanding, and which was not passed over.
-    fn open_turn(&self) -> Option<ForwardAttempt> {
-        self.turn.filter(|turn| self.may_begin == Some(turn.node) && self.waiting.contains(&turn.node))
+    /// Whether the node has not replied yet, and was not passed over.
+    fn is_awaited(&self, node: NodeId) -> bool {
+        self.may_begin == Some(node) && self.waiting.contains(&node)
     }
 
-    /// The brief attempt, while its reply is outstanding and its node was not passed over.
-    fn open_brief(&self) -> Option<BriefAttempt> {
-        self.brief.filter(|brief| self.may_begin == Some(brief.node) && self.waiting.contains(&brief.node))
+    fn awaited_turn(&self) -> Option<CandidateTurn> {
+        self.turn.filter(|turn| self.is_awaited(turn.node))
     }
 
-    /// Ends the time of a node that has stalled and can no longer begin. `view` is the newest one.
+    fn awaited_brief_attempt(&self) -> Option<BriefAttempt> {
+        self.brief.filter(|brief| self.is_awaited(brief.node))
+    }
+
+    /// Ends the turn of a node that has stalled and can no longer begin its brief attempt. `view` is the newest view.
     pub(crate) fn pass_over_stalled(&mut self, plan: &Plan, view: &View, now: Now) {
-        let Some(brief) = self.open_brief().filter(|brief| now >= brief.check_at) else { return };
+        let Some(brief) = self.awaited_brief_attempt() else { return };
+        if now < brief.check_at {
+            return;
+        }
         assert!(now >= brief.begin_until, "C20: only one node at a time may begin a request");
+
         if plan.passes_over(brief.node, self.votes, view) {
             reached("stalled nodes passed over");
             self.turn = None;
@@ -180,60 +236,87 @@ impl Forwarder {
         }
     }
 
-    /// When [`compare`](Self::compare) and [`pass_over_stalled`](Self::pass_over_stalled) are to be called next. [`Now::MAX`] if there is no need.
+    /// When to call [`compare`](Self::compare) and [`pass_over_stalled`](Self::pass_over_stalled) next, or [`Now::MAX`]
+    /// if there is no need.
     pub(crate) fn compare_at(&self) -> Now {
-        let check_at = self.open_brief().map_or(Now::MAX, |brief| brief.check_at);
-        self.open_turn().map_or(check_at, |turn| turn.compare_at.min(check_at))
+        let stall_check_at = self.awaited_brief_attempt().map_or(Now::MAX, |brief| brief.check_at);
+        let comparison_at = self.awaited_turn().map_or(Now::MAX, |turn| turn.compare_at);
+        stall_check_at.min(comparison_at)
     }
 
-    /// Lets a late node keep its turn if a successor would be no quicker. Call it before [`advance`](Self::advance).
+    /// Extends the turn of a late node if the next node would be no quicker. Call it before [`advance`](Self::advance).
     pub(crate) fn compare(&mut self, key: &Key, plan: &Plan, measure: Measure<'_>, now: Now) {
-        let Some(turn) = self.open_turn() else { return };
+        let Some(turn) = self.awaited_turn() else { return };
 
         // Probes cost messages and syncs, which the early wake-ups of a brief attempt must not cause.
         let is_early = self.brief.is_some() && now < turn.compare_at.min(self.next_ask_at);
         if !is_early {
-            (measure.probe)(key, turn.node, &self.compared_with(turn.node, plan, measure.view));
+            let peers = self.peers_to_compare(turn.node, plan, measure.view);
+            (measure.probe)(key, turn.node, &peers);
         }
 
-        let excused = self.excused(turn.node, plan, measure);
-        self.turn = Some(ForwardAttempt { excused, ..turn });
-        self.next_ask_at = self.due_at.max(turn.began + excused).max(now.min(self.next_ask_at));
+        let extended_length = self.extended_length(turn.node, plan, measure);
+        self.turn = Some(CandidateTurn { extended_length, ..turn });
+
+        // An extension can also shrink, but that does not move the end of the turn into the past.
+        let turn_ends_at = self.due_at.max(turn.began + extended_length);
+        let earliest = now.min(self.next_ask_at);
+        self.next_ask_at = turn_ends_at.max(earliest);
     }
 
-    /// The peers whose pace may excuse this node.
-    fn compared_with(&self, node: NodeId, plan: &Plan, view: &View) -> NodeList {
+    /// The peers whose pace may explain the delay of this node. Only a common node has any.
+    fn peers_to_compare(&self, node: NodeId, plan: &Plan, view: &View) -> NodeList {
+        if !self.seeks_common_node {
+            return NodeList::new();
+        }
+
         let mut peers = plan.reachable_in_write_set();
-        peers.retain(|peer| self.seeks_common_node && *peer != node && Fitness::of(*peer, view).can_vote());
+        peers.retain(|peer| *peer != node && Fitness::of(*peer, view).can_vote());
         peers
     }
 
-    /// For how long a node may have the request, beyond what a quick node gets.
-    fn excused(&self, node: NodeId, plan: &Plan, Measure { view, pace_of, .. }: Measure<'_>) -> Now {
+    /// How long the turn of a late node may last, from its beginning. Zero if there is no reason to extend it.
+    fn extended_length(&self, node: NodeId, plan: &Plan, measure: Measure<'_>) -> Now {
+        let Measure { view, pace_of, .. } = measure;
         let is_needed = plan.needs(node, self.votes, view);
-        match (is_needed, view.is_silent(node)) {
-            (true, false) => Awaited::Request.limit(PACE_MAX),
-            // It may have paused. But if only the link from this node is broken, another replica can still get its vote.
-            (true, true) => CLIENT_PATIENCE_MIN,
-            (false, false) if self.seeks_common_node => Awaited::Request.limit(plan.pace_without(node, view, pace_of)),
-            (false, _) => Now::ZERO,
+        let is_silent = view.is_silent(node);
+
+        // The node may have paused. But if only the link from this node is broken, another replica can still get its
+        // vote, so the wait is short.
+        if is_needed && is_silent {
+            return CLIENT_PATIENCE_MIN;
         }
+
+        // The next node would have to wait for this node's vote anyway (C22).
+        if is_needed {
+            return Awaited::Request.limit(PACE_MAX);
+        }
+
+        // A common node gets as long as the next node would take.
+        if self.seeks_common_node && !is_silent {
+            return Awaited::Request.limit(plan.pace_without(node, view, pace_of));
+        }
+
+        Now::ZERO
     }
 
-    /// Makes a node that has just failed a brief attempt the next candidate again, because it may have lacked only the time. Returns
-    /// whether it has.
+    /// If the node has just failed a brief attempt, makes it the next candidate again, because it may only have lacked
+    /// the time. Returns true in that case.
     pub(crate) fn repeat_brief(&mut self, from: NodeId) -> bool {
-        let is_again = self.brief.take_if(|brief| brief.node == from).is_some();
-        if is_again {
-            reached("brief attempts repeated");
-            self.asked.pop();
-            self.candidates.push(from);
+        let was_brief = self.brief.is_some_and(|brief| brief.node == from);
+        if !was_brief {
+            return false;
         }
-        is_again
+
+        reached("brief attempts repeated");
+        self.brief = None;
+        self.asked.pop();
+        self.candidates.push(from);
+        true
     }
 
-    /// Makes a common node that has just replied the next candidate again, if another replica would do no better. Returns whether
-    /// it has.
+    /// Makes a node that has just failed the next candidate again, if its attempt was brief, or if it is a common node
+    /// and another replica would do no better. Returns true in those cases.
     pub(crate) fn ask_again(&mut self, from: NodeId, setback: Setback, now: Now) -> bool {
         if self.repeat_brief(from) {
             return true;
@@ -241,25 +324,34 @@ impl Forwarder {
         if !self.seeks_common_node {
             return false;
         }
-        let is_due = |turn: &ForwardAttempt| match setback {
-            Setback::Expired => now < turn.began + turn.patience.max(turn.excused) && !mutant("takes slow for silent"),
-            Setback::Unfinished => turn.excused > turn.patience && now < turn.began + turn.excused,
-        };
-        let is_again = self.turn.is_some_and(|turn| turn.node == from && turn.asks < ASKS_MAX && is_due(&turn));
-        self.candidates.extend(is_again.then_some(from));
-        is_again
+
+        let Some(turn) = self.turn else { return false };
+        if turn.node != from || !turn.allows_retry(setback, now) {
+            return false;
+        }
+
+        self.candidates.push(from);
+        true
     }
 
-    /// Advances the time. Returns whether that of the last node is over.
+    /// Advances the timers to `now`. Returns true if the time of the node that was asked last is over.
     pub(crate) fn advance(&mut self, now: Now) -> bool {
-        if let Some(turn) = self.turn.as_mut().filter(|turn| now >= turn.compare_at) {
-            turn.compare_at = now + turn.interval;
+        if let Some(turn) = &mut self.turn
+            && now >= turn.compare_at
+        {
+            turn.compare_at = now + turn.compare_interval;
         }
-        if let Some(brief) = self.brief.as_mut().filter(|brief| now >= brief.check_at) {
+
+        if let Some(brief) = &mut self.brief
+            && now >= brief.check_at
+        {
             brief.check_at = now + STALL_CHECK_INTERVAL;
         }
+
         let is_over = now >= self.next_ask_at;
-        self.may_begin.take_if(|_| is_over);
+        if is_over {
+            self.may_begin = None;
+        }
         is_over
     }
 
@@ -267,4 +359,31 @@ impl Forwarder {
     pub(crate) fn may_begin(&self) -> bool {
         self.may_begin.is_some()
     }
+}
+
+impl CandidateTurn {
+    /// Whether the node may be asked again in this turn, after this setback.
+    fn allows_retry(&self, setback: Setback, now: Now) -> bool {
+        if self.asks >= ASKS_MAX {
+            return false;
+        }
+
+        match setback {
+            Setback::Expired => {
+                if mutant("takes slow for silent") {
+                    return false;
+                }
+                now < self.began + self.normal_length.max(self.extended_length)
+            }
+            // The node has really tried and failed. It is asked again only if the next node would be no quicker.
+            Setback::Unfinished => {
+                let is_extended = self.extended_length > self.normal_length;
+                is_extended && now < self.began + self.extended_length
+            }
+        }
+    }
+}
+
+fn saturating_ms(time: Now) -> u32 {
+    u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
 }

@@ -1,56 +1,69 @@
 //! Requests on linearizable buckets. Each key is a register, which one leader writes at a time.
 //!
 //! The protocol is Multi-Paxos without a log (Lamport, "The Part-Time Parliament", 1998; Liskov and Cowling,
-//! "Viewstamped Replication Revisited", 2012): a promise covers a whole partition, and the state belongs to the key. The
-//! store has the acceptor's part (S8). [`Register`] is one request, from the client's question to the answer:
+//! "Viewstamped Replication Revisited", 2012). A leader holds a numbered *round* (a Paxos ballot): a majority of the
+//! replicas has *promised* to reject versions from lower rounds. A replica that has promised a higher round *outvotes*
+//! the leader. A promise covers a whole partition, while each key has its own versions. The store plays the part of the
+//! Paxos acceptor (S8).
 //!
-//! 1. A read asks a majority for its copies (`agreement.rs`). If all are the same version, that is the answer.
-//! 2. Everything else goes to the leader (`forwarding.rs`). That is the first replica which seems to be up, by convention
-//!    and not by election: any replica may lead, and each takes over by itself when it is asked to.
-//! 3. The leader decides on its own copy, and answers when a majority has accepted the result (`leading.rs`). If it does
-//!    not lead yet, it first asks a majority to promise it a new round (`election.rs`). With a lease, it answers reads from
-//!    its own copy (`lease.rs`).
+//! [`Register`] is the state machine of one request. The driver in `node/server` starts it, carries out its
+//! [actions](RegisterAction), and feeds the results back as [events](RegisterEvent).
 //!
-//! - **L1** An answer depends only on versions that a majority of the replicas has on disk. While a partition changes hands,
-//!   that means a majority of its old and one of its new replicas.
-//! - **L2** A leader judges its first request on a key only after it has asked a majority that has promised its round.
-//!   Unless all copies are the same, it writes the greatest version again as its own.
+//! 1. A read asks a majority for its copies (`agreement.rs`). If all have the same version, the read returns it.
+//! 2. Every other request goes to the leader (`forwarding.rs`). By convention, the leader is the first replica that
+//!    seems to be up. But any replica may lead, and takes over when it receives a request.
+//! 3. The leader evaluates the request against its own copy (`leading.rs`), and responds when a majority has accepted
+//!    the result (`accepting.rs`). If it does not lead yet, it first asks a majority to promise it a new round
+//!    (`takeover.rs`, `election.rs`), and then reads the key from a majority (`consulting.rs`). With a lease, it
+//!    answers reads from its own copy (`lease.rs`).
+//!
+//! # Invariants
+//!
+//! - **L1** A response depends only on versions that a majority of the replicas has on disk. While a partition moves,
+//!   that means a majority of its old replicas and a majority of its new replicas.
+//! - **L2** A leader evaluates its first request on a key only after it has read the key from a majority that has
+//!   promised its round. Unless all copies are the same, it writes the greatest version again in its own round.
 //! - **L3** A request is carried out at most once, although several nodes may be asked to do so.
 //! - **L4** `not-applied` is reported only if no replica can have the write.
-//! - **L5** While a partition is copied, the leader also asks a majority of its new replicas. A receiver counts only together
-//!   with its sources. Otherwise copies could give a majority, and so readers, a version that the leader has passed over.
-//! - **L6** A replica gives a rival that has asked for promises the time to finish a request. Otherwise replicas that are far
-//!   apart depose each other for ever, because an election is quicker than a request.
-//! - **L7** A replica follows one leader in each round. Replicas with old disks can elect a second one, whose versions may be lower
-//!   than those of the first. A replica that served both would acknowledge such a version, and not keep it.
-//! - **L8** A leader is replaced if it is silent or far slower than the other replicas, and not if all are slow ([`pace`](crate::pace)) or
-//!   if the majority needs it (C22).
-//! - **L9** Full disks refuse new values, but a write that has begun can be completed, so its key stays readable (`full_disks.rs`).
+//! - **L5** While a partition is copied, the leader also reads from a majority of its new replicas. A node that
+//!   receives a copy counts only together with its sources. Otherwise copying could give a majority, and so readers, a
+//!   version that the leader has passed over.
+//! - **L6** A replica gives a competitor that has asked for promises the time to finish a request. Otherwise replicas
+//!   that are far apart depose each other for ever, because an election is quicker than a request.
+//! - **L7** A replica follows one leader in each round. Replicas with old disks can elect a second leader, whose
+//!   versions may be lower than those of the first. A replica that served both would acknowledge such a version and not
+//!   keep it.
+//! - **L8** A leader is replaced if it is silent or far slower than the other replicas. It is not replaced if all are
+//!   slow ([`pace`](crate::pace)), or if a majority needs its vote (C22).
+//! - **L9** Full disks refuse new values, but a write that has begun can be completed, so its key stays readable
+//!   (`full_disks.rs`).
 
+mod accepting;
+mod action;
 mod agreement;
 mod conclusion;
+mod consulting;
 mod election;
 mod forwarding;
 mod full_disks;
 mod leading;
 mod lease;
+mod takeover;
 mod witnesses;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use rondo_ring::view::NodeList;
 use rondo_ring::{Epoch, Liveness, NodeId, ReplicationFactor, View};
 use rondo_storage::Key;
-use rondo_storage::store::{Consulted, Operation, Proposal, Proposed, StoreError, Stored};
-use rondo_storage::versions::{Dot, Round};
-use smallvec::SmallVec;
+use rondo_storage::store::Operation;
+use rondo_storage::versions::Round;
 
 use crate::answer::{Failure, Outcome};
 use crate::consistency_level::ConsistencyLevel;
 use crate::fitness::Fitness;
 use crate::forwarder::Forwarder;
-use crate::message::{Origin, Refusal, ReplicaError, ReplicaReply, ReplicaRequest};
+use crate::message::{Origin, Refusal, ReplicaReply, ReplicaRequest};
 use crate::options::CoordinatorOptions;
 use crate::plan::{Plan, Purpose, Votes};
 use crate::quorum::Quorum;
@@ -61,15 +74,16 @@ use forwarding::Forwarding;
 use leading::Leading;
 
 pub use crate::message::register::{ForwardedProposal, RegisterAnswer, RegisterMessage, RegisterReply};
+pub use action::{RegisterAction, RegisterActions, RegisterEvent};
 pub use election::{Election, ElectionAction, ElectionActions, ElectionEvent};
 pub use lease::{LeaseVotes, is_first};
 pub use witnesses::can_have_leader;
 
-/// The pause before a request is planned anew.
+/// The shortest pause before a request is planned again.
 const PAUSE: Now = Now::from_millis(10);
-/// How long a request waits for a topology that other replicas have, before it goes to them.
+/// How long a request waits for this node to get a topology that other replicas have. Then it goes to those replicas.
 const BEHIND_AFTER: Now = Now::from_millis(100);
-/// How often a request begins again although no replica could carry it out.
+/// How often a request starts again after no replica could carry it out.
 const RETRIES_MAX: u32 = 6;
 
 /// A client's request on a register.
@@ -81,12 +95,13 @@ pub struct RegisterRequest {
     pub n: ReplicationFactor,
     /// What to do.
     pub operation: Operation,
-    /// A counter that the key had reached when the request began. 0 if that is not known.
+    /// A version counter that the key had reached when the request began, or 0 if none is known. Any version that an
+    /// attempt of this request has written has a higher counter.
     pub reached: u64,
     /// True if an earlier leader may have carried out the request.
     pub was_attempted: bool,
-    /// True for a read if this node leads the key and can have a lease. Then it makes sure that its version is the latest, so
-    /// that it can answer the next read by itself.
+    /// True for a read if this node leads the key and can have a lease. The node then makes sure that its version is
+    /// the latest, so that it can answer the next read by itself.
     pub is_leased: bool,
     /// The time by which the client is answered.
     pub deadline: Now,
@@ -95,111 +110,34 @@ pub struct RegisterRequest {
 }
 
 impl ForwardedProposal {
-    /// Returns the request for the node that received this after `age`, or the refusal if it is too late to begin.
+    /// Turns a message that was sent `age` ago into a request for this node. Refuses it if it is too late to begin.
     pub fn into_request(self, age: Now, now: Now) -> Result<RegisterRequest, Refusal> {
         let Self { key, n, operation, reached, was_attempted, remaining_ms, start_within_ms } = self;
-        let left = |ms: u32| Now::from_millis(ms.into()).checked_sub(age).filter(|left| !left.is_zero());
-        let (Some(to_begin), Some(remaining)) = (left(start_within_ms), left(remaining_ms)) else {
+
+        let time_to_begin = Now::from_millis(start_within_ms.into()).saturating_sub(age);
+        let time_to_finish = Now::from_millis(remaining_ms.into()).saturating_sub(age);
+        if time_to_begin.is_zero() || time_to_finish.is_zero() {
             return Err(Refusal::Expired);
-        };
-        let origin = Origin::Peer { exclusive_until: now + to_begin, begin_until: now + to_begin };
-        let deadline = now + remaining;
+        }
+
+        let begin_until = now + time_to_begin;
+        let origin = Origin::Peer { exclusive_until: begin_until, begin_until };
+        let deadline = now + time_to_finish;
         Ok(RegisterRequest { key, n, operation, reached, was_attempted, is_leased: false, deadline, origin })
     }
 }
-
-/// A task for the driver. It answers each `ReadHere`, `ProposeHere`, `Elect` and `Send` with one event of its kind and with
-/// the number of the step.
-#[derive(Clone, Debug)]
-#[allow(clippy::large_enum_variant, reason = "a box would cost each request on a register an allocation")]
-pub enum RegisterAction {
-    /// Read the key from this node's store.
-    ReadHere(StepNumber),
-    /// Carry out the request as the leader ([`Registers::propose`](rondo_storage::store::Registers::propose)). Answered with
-    /// `Proposed`, and if that is `Ok` also with `Durable`.
-    ProposeHere {
-        /// The step that needs it.
-        step: StepNumber,
-        /// The request.
-        proposal: Box<Proposal>,
-        /// What a majority holds of the key.
-        consulted: Option<Consulted>,
-        /// The latest time to begin. After it the request is refused as [`StoreError::GivenUp`].
-        begin_until: Now,
-    },
-    /// Make this node the leader of the key's group in a round above this one, by an [`Election`], unless it is already.
-    /// Requests that need the same election share it.
-    Elect {
-        /// The step that needs it.
-        step: StepNumber,
-        /// The highest round in which the request cannot succeed.
-        above: Round,
-        /// The highest round in which this node has tried the request. If it leads the round `above` and that is a later one, the
-        /// request was only outvoted by an election for another request. A further election would outvote that one in turn.
-        failed_in: Round,
-    },
-    /// Note that a majority has this version, or a later one ([`Registers::note_version`](rondo_storage::store::Registers::note_version)). No event
-    /// follows.
-    NoteVersion {
-        /// The version.
-        dot: Dot,
-        /// The leader's round, if a majority that follows it has this version, and there is no later one. Otherwise 0.
-        confirmed_in: Round,
-    },
-    /// Store a version here that a majority has. No event follows.
-    LearnHere(Bytes),
-    /// Send one request to another node.
-    Send {
-        /// The step that needs the reply.
-        step: StepNumber,
-        /// The node to ask.
-        to: NodeId,
-        /// The request to send.
-        request: ReplicaRequest,
-        /// The time to give up.
-        deadline: Now,
-    },
-    /// Deliver `RegisterEvent::Wake` at this time. Replaces an earlier `WakeAt`.
-    WakeAt(Now),
-    /// Answer the request. It is over: later events need not be delivered.
-    Answer(Result<RegisterAnswer, Failure>),
-}
-
-/// The result of a [`RegisterAction`].
-#[derive(Clone, Debug)]
-#[allow(clippy::large_enum_variant, reason = "a box would cost each request on a register an allocation")]
-pub enum RegisterEvent {
-    /// `ReadHere` finished. `None`: the disk is slow, or the partition has moved.
-    ReadHere(Option<Stored>),
-    /// The store has decided on the request, or refused it.
-    Proposed(Result<Proposed, StoreError>),
-    /// Whether the version of `ProposeHere` is durable here. Can come before `Proposed`.
-    Durable(bool),
-    /// `Elect` finished.
-    Elected(Result<(), Failure>),
-    /// `Send` finished.
-    Reply {
-        /// The node that was asked.
-        from: NodeId,
-        /// Its reply, or the reason why there is none.
-        result: Result<ReplicaReply, ReplicaError>,
-    },
-    /// The time of `WakeAt` has come.
-    Wake,
-}
-
-/// The actions that follow from one event.
-pub type RegisterActions = SmallVec<RegisterAction, 4>;
 
 /// The state machine of one request.
 #[derive(Debug)]
 pub struct Register {
     request: RegisterRequest,
+    /// The replicas of the key, and the votes that a majority needs.
     plan: Plan,
     timers: Timers,
-    step: Step,
-    number: StepNumber,
-    /// A counter that the key had reached before an attempt. `None` if there was none.
+    phase: RegisterPhase,
+    /// The number that actions carry and events return. It rises with each phase, so that late events can be ignored.
+    step: StepNumber,
+    /// If some replica may have carried out the request: a version counter that the key had reached before that.
     attempted_after: Option<u64>,
     /// Whether any replica may have taken the write.
     outcome: Outcome,
@@ -207,36 +145,48 @@ pub struct Register {
     outvoted_by: Round,
     /// The highest round in which this node has tried the request.
     tried_in: Round,
-    /// The last round of another leader for which this node has waited.
+    /// The last round of another leader for which this node has paused instead of taking over.
     yielded_to: Round,
     /// Whether this node has won an election for the request.
     has_taken_over: bool,
     /// Whether this node's store cannot lead at the moment.
     cannot_lead: bool,
-    /// Whether a replica has refused because the partition has other replicas by now.
+    /// Whether a replica has refused since the last pause, because the partition now has other replicas.
     has_moved: bool,
-    /// When that first happened with the present plan.
+    /// When the request first paused for such a refusal under the current topology.
     moved_at: Option<Now>,
     /// Whether this node has written a version for the request.
     has_proposed: bool,
-    /// The replicas that have refused the present version for lack of disk space.
+    /// The replicas that have refused the current version for lack of disk space.
     full_replicas: NodeList,
-    /// How often the request has begun again.
+    /// How often the request has started again.
     retries: u32,
-    /// The nodes that were asked to lead. One of them may still begin when the request has gone on to other steps.
-    leaders: Forwarder,
+    /// Tracks the nodes that were asked to lead. One of them may still begin after the request has entered another
+    /// phase.
+    forwarder: Forwarder,
 }
 
-/// What the request waits for.
+/// What the request is waiting for.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "there is one per request")]
-enum Step {
+enum RegisterPhase {
+    /// A read waits for a majority of the replicas to report the same version.
     Agreeing(Agreement),
+    /// Another node was asked to carry out the request as the leader.
     Forwarding(Forwarding),
+    /// This node carries out the request as the leader.
     Leading(Leading),
-    /// The partition has other replicas by now, which this node may not know yet, or another leader.
+    /// The request will be planned again: the partition has another leader, or replicas that this node may not know
+    /// yet.
     Pausing,
     Answered,
+}
+
+/// The votes that a failure reports to the client.
+struct VoteCount {
+    required: u8,
+    acked: u8,
+    n: u8,
 }
 
 impl Register {
@@ -247,18 +197,17 @@ impl Register {
         options: &CoordinatorOptions,
         now: Now,
     ) -> (Self, RegisterActions) {
-        let (attempted_after, outcome) = match request.was_attempted {
-            true => (Some(request.reached), Outcome::Unknown),
-            false => (None, Outcome::NotApplied),
-        };
-        let plan = plan(&request, view);
+        let attempted_after = if request.was_attempted { Some(request.reached) } else { None };
+        let outcome = if request.was_attempted { Outcome::Unknown } else { Outcome::NotApplied };
+        let plan = majority_plan(&request, view);
         let timers = Timers::new(options, plan.reach());
+
         let mut register = Self {
             request,
             plan,
             timers,
-            step: Step::Pausing,
-            number: StepNumber::default(),
+            phase: RegisterPhase::Pausing,
+            step: StepNumber::default(),
             attempted_after,
             outcome,
             outvoted_by: Round(0),
@@ -271,15 +220,16 @@ impl Register {
             has_proposed: false,
             full_replicas: NodeList::new(),
             retries: 0,
-            leaders: Forwarder::default(),
+            forwarder: Forwarder::default(),
         };
-        register.leaders.may_be_brief = true;
+        register.forwarder.may_be_brief = true;
+
         let mut actions = RegisterActions::new();
-        match (&register.request.operation, register.request.origin) {
-            (Operation::Read, Origin::Client { .. }) if !register.request.is_leased => {
-                register.begin_agreement(now, &mut actions);
-            }
-            _ => register.find_leader(now, &mut actions),
+        let is_read = matches!(register.request.operation, Operation::Read);
+        if is_read && register.is_from_client() && !register.request.is_leased {
+            register.begin_agreement(now, &mut actions);
+        } else {
+            register.find_leader(now, &mut actions);
         }
         (register, actions)
     }
@@ -289,85 +239,113 @@ impl Register {
         self.plan.epoch
     }
 
-    /// Gives the request back, for another try after an intent is resolved.
+    /// Gives the request back, so that the driver can try it again after resolving a transaction's intent on the key.
     pub fn into_request(self) -> RegisterRequest {
         self.request
     }
 
     /// Handles a wake-up. `view` is the newest view of this node.
     pub fn on_wake(&mut self, view: &Arc<View>, now: Now) -> RegisterActions {
-        if matches!(self.step, Step::Forwarding(_)) {
-            self.leaders.pass_over_stalled(&self.plan, view, now);
+        if matches!(self.phase, RegisterPhase::Forwarding(_)) {
+            self.forwarder.pass_over_stalled(&self.plan, view, now);
         }
-        self.on_event(self.number, RegisterEvent::Wake, view, now)
+        self.on_event(self.step, RegisterEvent::Wake, view, now)
     }
 
-    /// Handles an event that answers this step. `view` is the newest view of this node.
+    /// Handles the result of an action with this step number. `view` is the newest view of this node.
     pub fn on_event(&mut self, step: StepNumber, event: RegisterEvent, view: &Arc<View>, now: Now) -> RegisterActions {
         let mut actions = RegisterActions::new();
-        if step != self.number {
+        if step != self.step {
             return actions;
         }
-        self.has_moved |= matches!(&event, RegisterEvent::Reply { result: Ok(ReplicaReply::Moved(_)), .. });
-        match (&mut self.step, event) {
-            (Step::Answered, _) => {}
+
+        if matches!(&event, RegisterEvent::Reply { result: Ok(ReplicaReply::Moved(_)), .. }) {
+            self.has_moved = true;
+        }
+
+        match (&self.phase, event) {
+            (RegisterPhase::Answered, _) => {}
             (_, RegisterEvent::Wake) if now >= self.request.deadline => self.time_out(&mut actions),
-            (Step::Pausing, RegisterEvent::Wake) => {
-                let before = std::mem::replace(&mut self.plan, plan(&self.request, view));
-                self.moved_at.take_if(|_| before.epoch != self.plan.epoch);
-                self.find_leader(now, &mut actions);
-            }
-            (Step::Pausing, _) => {}
-            (Step::Agreeing(_), event) => self.on_agreement_event(event, now, &mut actions),
-            (Step::Forwarding(_), event) => self.on_forwarding_event(event, view, now, &mut actions),
-            (Step::Leading(_), event) => self.on_leading_event(event, view, now, &mut actions),
+            (RegisterPhase::Pausing, RegisterEvent::Wake) => self.resume(view, now, &mut actions),
+            (RegisterPhase::Pausing, _) => {}
+            (RegisterPhase::Agreeing(_), event) => self.on_agreement_event(event, now, &mut actions),
+            (RegisterPhase::Forwarding(_), event) => self.on_forwarding_event(event, view, now, &mut actions),
+            (RegisterPhase::Leading(_), event) => self.on_leading_event(event, view, now, &mut actions),
         }
         actions
     }
 
-    /// Goes on to another step. What the ones before have asked for does not count any more.
-    fn enter(&mut self, step: Step) {
-        (self.step, self.number) = (step, self.number.next());
+    /// Enters another phase. The results of all earlier actions are ignored from now on.
+    fn enter(&mut self, phase: RegisterPhase) {
+        self.phase = phase;
+        self.step = self.step.next();
     }
 
-    /// Leads here, or hands the request to the leader.
+    /// Whether the client has sent the request to this node. Otherwise a peer has forwarded it.
+    fn is_from_client(&self) -> bool {
+        matches!(self.request.origin, Origin::Client { .. })
+    }
+
+    /// Hands a client's request to the leader. A request that a peer has forwarded is led here, or declined.
     fn find_leader(&mut self, now: Now, actions: &mut RegisterActions) {
         let steps_down = self.plan.steps_down(&self.plan.scope.view);
         let may_lead = self.plan.owns() && !self.is_behind(now) && !steps_down;
-        match self.request.origin {
-            Origin::Client { .. } => self.forward(now, actions),
-            Origin::Peer { .. } if may_lead => self.lead(actions),
-            Origin::Peer { .. } if self.has_proposed => {
-                let (required, acked, n) = self.votes();
-                let failure = Failure::Unavailable { required, acked, n, outcome: Outcome::Unknown };
-                self.answer(Err(failure), actions);
-            }
-            Origin::Peer { .. } if steps_down => self.answer(Err(Failure::Busy), actions),
-            Origin::Peer { .. } => self.answer(Err(Failure::Moved(Box::new(self.plan.replicas()))), actions),
+
+        if self.is_from_client() {
+            return self.forward(now, actions);
         }
+        if may_lead {
+            return self.lead(actions);
+        }
+
+        // This node declines. If it has already written a version, the sender must learn that the write may count (L4).
+        let failure = if self.has_proposed {
+            self.unavailable(Outcome::Unknown)
+        } else if steps_down {
+            Failure::Busy
+        } else {
+            Failure::Moved(Box::new(self.plan.replicas()))
+        };
+        self.answer(Err(failure), actions);
     }
 
-    /// Whether this node is slow to install a topology that other replicas have. They refuse it as their leader until then.
+    /// Whether this node is slow to install a topology that other replicas have. Until it does, they refuse to follow
+    /// it.
     fn is_behind(&self, now: Now) -> bool {
-        self.moved_at.is_some_and(|at| now >= at + BEHIND_AFTER)
+        self.moved_at.is_some_and(|moved_at| now >= moved_at + BEHIND_AFTER)
     }
 
-    /// Plans the request anew after a pause: the partition has other replicas than planned, or another leader.
-    fn pause(&mut self, now: Now, further: u32, actions: &mut RegisterActions) {
-        self.enter(Step::Pausing);
-        if std::mem::take(&mut self.has_moved) {
+    /// Waits before the request is planned again, because the partition has another leader or other replicas than
+    /// planned. The wait lasts one [`PAUSE`], and `extra_pauses` more.
+    fn pause(&mut self, now: Now, extra_pauses: u32, actions: &mut RegisterActions) {
+        self.enter(RegisterPhase::Pausing);
+
+        if self.has_moved {
+            self.has_moved = false;
             self.moved_at.get_or_insert(now);
         }
-        let until = now + PAUSE * (1 + further);
-        actions.push(RegisterAction::WakeAt(until.min(self.request.deadline)));
+
+        self.wake_at(now + PAUSE * (1 + extra_pauses), actions);
     }
 
-    /// Whether a request that has failed is worth another attempt: a majority seems to be up, so two leaders may have
-    /// outvoted each other. They do so for as long as one cannot reach the other.
+    /// Plans the request again after a pause.
+    fn resume(&mut self, view: &Arc<View>, now: Now, actions: &mut RegisterActions) {
+        let old_epoch = self.plan.epoch;
+        self.plan = majority_plan(&self.request, view);
+        if self.plan.epoch != old_epoch {
+            self.moved_at = None;
+        }
+
+        self.find_leader(now, actions);
+    }
+
+    /// Whether a failed request is worth another attempt. If a majority seems to be up, the cause may be two leaders
+    /// that have outvoted each other. They do so for as long as one cannot reach the other.
     fn may_retry(&self) -> bool {
-        matches!(self.request.origin, Origin::Client { .. })
-            && self.retries < RETRIES_MAX
-            && self.empty_quorum().is_met_by(|replica| self.can_vote(replica))
+        if !self.is_from_client() || self.retries >= RETRIES_MAX {
+            return false;
+        }
+        self.empty_quorum().is_met_by(|replica| self.can_vote(replica))
     }
 
     /// Whether a replica seems able to vote, however slowly.
@@ -375,85 +353,102 @@ impl Register {
         Fitness::of(replica, &self.plan.scope.view).can_vote()
     }
 
-    /// Begins again, each time after a longer pause.
+    /// Starts the request again, each time after a longer pause.
     fn retry(&mut self, now: Now, actions: &mut RegisterActions) {
         self.retries += 1;
         self.pause(now, self.retries, actions);
     }
 
-    /// Answers that the key may have forgotten an earlier attempt. Every other leader would say the same, so none takes over. A
-    /// client that has not repeated its request learns only that the outcome is unknown.
+    /// Reports that the key may have discarded the receipt of an earlier attempt. Every other leader would say the
+    /// same, so none is asked.
     fn answer_forgotten(&mut self, actions: &mut RegisterActions) {
-        let (required, acked, n) = self.votes();
-        let failure = match self.request.origin {
-            Origin::Client { .. } if !self.request.operation.is_marked() => {
-                Failure::Unavailable { required, acked, n, outcome: Outcome::Unknown }
-            }
-            Origin::Client { .. } | Origin::Peer { .. } => Failure::OutcomeForgotten,
-        };
+        // A client that has not retried its request learns only that the outcome is unknown.
+        let is_clients_first_attempt = self.is_from_client() && !self.request.operation.is_marked();
+        let failure =
+            if is_clients_first_attempt { self.unavailable(Outcome::Unknown) } else { Failure::OutcomeForgotten };
         self.answer(Err(failure), actions);
     }
 
     fn time_out(&mut self, actions: &mut RegisterActions) {
-        let (required, acked, n) = self.votes();
+        let VoteCount { required, acked, n } = self.vote_count();
         self.answer(Err(Failure::TimedOut { required, acked, n, outcome: self.outcome() }), actions);
     }
 
-    /// Answers that too few replicas can be reached, unless others own the key by now.
+    /// Reports that too few replicas can be reached. If the partition has moved, the request is planned again instead.
     fn fail(&mut self, now: Now, actions: &mut RegisterActions) {
         if self.has_moved {
             return self.pause(now, 0, actions);
         }
-        let (required, acked, n) = self.votes();
-        self.answer(Err(Failure::Unavailable { required, acked, n, outcome: self.outcome() }), actions);
+
+        let failure = self.unavailable(self.outcome());
+        self.answer(Err(failure), actions);
     }
 
-    /// Whether any replica may have taken the write (L4). One that was asked and has not replied may do so later.
+    /// The failure for too few votes in the current phase.
+    fn unavailable(&self, outcome: Outcome) -> Failure {
+        let VoteCount { required, acked, n } = self.vote_count();
+        Failure::Unavailable { required, acked, n, outcome }
+    }
+
+    /// The outcome to report if the request fails now: whether any replica may have taken the write (L4).
     fn outcome(&self) -> Outcome {
         let has_written = self.has_proposed && self.request.operation.writes();
         assert!(!has_written || self.outcome == Outcome::Unknown, "invariant: a proposed write may be applied (L4)");
-        let is_open = match &self.step {
-            Step::Forwarding(_) => !self.leaders.waiting.is_empty(),
-            Step::Leading(leading) => matches!(leading, Leading::Proposing { .. } | Leading::Accepting { .. }),
-            Step::Agreeing(_) | Step::Pausing | Step::Answered => false,
+
+        // A replica that was asked and has not replied may still take the write later.
+        let is_in_flight = match &self.phase {
+            RegisterPhase::Forwarding(_) => !self.forwarder.waiting.is_empty(),
+            RegisterPhase::Leading(leading) => matches!(leading, Leading::Proposing { .. } | Leading::Accepting { .. }),
+            RegisterPhase::Agreeing(_) | RegisterPhase::Pausing | RegisterPhase::Answered => false,
         };
-        if is_open && self.request.operation.writes() { Outcome::Unknown } else { self.outcome }
+        if is_in_flight && self.request.operation.writes() { Outcome::Unknown } else { self.outcome }
     }
 
-    /// The votes needed and received, and N.
-    fn votes(&self) -> (u8, u8, u8) {
-        let quorum = match &self.step {
-            Step::Agreeing(agreement) => agreement.best(),
-            Step::Leading(leading) => leading.quorum().unwrap_or(&self.plan.quorum).clone(),
-            Step::Forwarding(_) | Step::Pausing | Step::Answered => self.plan.quorum.clone(),
+    fn vote_count(&self) -> VoteCount {
+        let quorum = match &self.phase {
+            RegisterPhase::Agreeing(agreement) => agreement.most_votes(),
+            RegisterPhase::Leading(leading) => leading.quorum().unwrap_or(&self.plan.quorum).clone(),
+            RegisterPhase::Forwarding(_) | RegisterPhase::Pausing | RegisterPhase::Answered => self.plan.quorum.clone(),
         };
-        (quorum.required(), quorum.acked(), quorum.n())
+        VoteCount { required: quorum.required(), acked: quorum.acked(), n: quorum.n() }
     }
 
     fn answer(&mut self, answer: Result<RegisterAnswer, Failure>, actions: &mut RegisterActions) {
-        self.enter(Step::Answered);
+        self.enter(RegisterPhase::Answered);
         actions.push(RegisterAction::Answer(answer));
     }
 
     fn send(&self, to: NodeId, message: RegisterMessage, actions: &mut RegisterActions) {
         let request = ReplicaRequest::Register(Box::new(message));
-        actions.push(RegisterAction::Send { step: self.number, to, request, deadline: self.request.deadline });
+        actions.push(RegisterAction::Send { step: self.step, to, request, deadline: self.request.deadline });
     }
 
-    /// The votes that a write needs, without any.
+    /// Asks for a wake-up at this time, or at the deadline if that comes first.
+    fn wake_at(&self, time: Now, actions: &mut RegisterActions) {
+        actions.push(RegisterAction::WakeAt(time.min(self.request.deadline)));
+    }
+
+    /// Asks for a wake-up at the time when the replicas that were just asked count as late.
+    fn wake_when_late(&self, now: Now, actions: &mut RegisterActions) {
+        self.wake_at(now + self.timers.late_after(&self.plan.scope.view), actions);
+    }
+
+    /// A new tally for a write, in which no replica has voted yet.
     fn empty_quorum(&self) -> Quorum {
         self.plan.anew(self.plan.scope.purpose).quorum
     }
 }
 
-/// A majority of the replicas, and while the partition moves, of its old and of its new ones.
-fn plan(request: &RegisterRequest, view: &Arc<View>) -> Plan {
+/// Plans for a majority of the key's replicas. While the partition moves, both its old and its new replicas need one.
+fn majority_plan(request: &RegisterRequest, view: &Arc<View>) -> Plan {
     Plan::new(view, request.key.token(), request.n, Purpose::Write(ConsistencyLevel::Quorum))
 }
 
-/// Whether no replica that has yet to vote seems to be up in the newest view. One that is only slow is worth waiting for: each
-/// new round outvotes the requests of a rival.
+/// Whether every replica that has yet to vote seems to be down or stalled in the newest view.
+///
+/// Only then does a leader give up on its round. A replica that is merely slow is worth waiting for, because each new
+/// round makes the requests of a competitor fail.
 fn awaits_only_suspects(plan: &Plan, votes: &Quorum, view: &View) -> bool {
     let is_suspect = |node| view.liveness(node) != Liveness::Up || plan.passes_over(node, Votes::Majority, view);
-    plan.write_set().all(|replica| !votes.is_asked(replica.node) || is_suspect(replica.node))
+    plan.write_set().filter(|replica| votes.is_asked(replica.node)).all(|replica| is_suspect(replica.node))
 }

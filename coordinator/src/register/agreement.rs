@@ -1,204 +1,246 @@
-//! A read without the leader: a majority of the replicas that hold the same version.
+//! Reads a register without its leader, by finding a majority of the replicas that hold the same version.
 //!
-//! What a majority has on disk cannot be replaced by an older version any more, so it is a valid answer, although some
-//! replica may have a newer one already. If the copies differ, the leader decides.
+//! A version that a majority has on disk can never be replaced by an older one. So it is a valid result, even if some
+//! replica already has a newer version.
+//!
+//! The read asks the nearest majority: one replica for the object, and the others for digests. If their copies differ,
+//! or a replica is late, it asks the remaining replicas too. If no majority agrees even then, the read goes to the
+//! leader.
 
 use bytes::Bytes;
 use rondo_ring::NodeId;
 use rondo_storage::versions::{Object, Round};
 use smallvec::SmallVec;
 
-use super::{Register, RegisterAction, RegisterActions, RegisterAnswer, RegisterEvent, RegisterMessage, Step};
+use super::{Register, RegisterAction, RegisterActions, RegisterAnswer, RegisterEvent, RegisterMessage, RegisterPhase};
 use crate::Now;
 use crate::answer::ReadAnswer;
 use crate::message::{ReplicaReply, ReplicaRequest, ReplicaValue, Want};
 use crate::quorum::{Decision, Quorum};
 
 /// What one replica holds: the digest of its version, or `None` if it has nothing.
-type Copy = Option<u64>;
+type CopyDigest = Option<u64>;
 
 /// The replicas that were asked, and what they hold.
 #[derive(Debug)]
 pub(super) struct Agreement {
-    /// The votes needed. None are cast.
+    /// A tally without votes. It is cloned to count the votes for one copy.
     needed: Quorum,
-    /// Which replicas were asked, have answered or have failed.
-    asked: Quorum,
-    copies: SmallVec<(NodeId, Copy), 7>,
-    /// The versions that were received, each with its digest.
-    objects: SmallVec<(u64, Bytes), 1>,
-    /// The replica that was asked for the object behind its digest.
+    /// Which replicas were asked, have replied or have failed, whatever they hold.
+    replies: Quorum,
+    copies: SmallVec<(NodeId, CopyDigest), 7>,
+    /// The envelopes that were received, each with its digest.
+    envelopes: SmallVec<(u64, Bytes), 1>,
+    /// The replica that has sent only a digest, and is now being asked for the object.
     fetching: Option<NodeId>,
 }
 
 impl Agreement {
     fn new(needed: Quorum) -> Self {
-        Self { asked: needed.clone(), needed, copies: SmallVec::new(), objects: SmallVec::new(), fetching: None }
+        Self { replies: needed.clone(), needed, copies: SmallVec::new(), envelopes: SmallVec::new(), fetching: None }
     }
 
-    /// The votes for this copy.
-    fn votes(&self, copy: Copy) -> Quorum {
+    fn votes_for(&self, copy: CopyDigest) -> Quorum {
         let mut votes = self.needed.clone();
-        self.copies.iter().filter(|(_, held)| *held == copy).for_each(|(node, _)| votes.ack(*node));
+        for &(node, held) in &self.copies {
+            if held == copy {
+                votes.ack(node);
+            }
+        }
         votes
     }
 
     /// The copy on which a majority agrees, and the votes for it.
-    fn agreed(&self) -> Option<(Copy, Quorum)> {
-        let mut votes = self.copies.iter().map(|(_, copy)| (*copy, self.votes(*copy)));
-        votes.find(|(_, votes)| votes.decision() == Decision::Satisfied)
+    fn agreed(&self) -> Option<(CopyDigest, Quorum)> {
+        for &(_, copy) in &self.copies {
+            let votes = self.votes_for(copy);
+            if votes.decision() == Decision::Satisfied {
+                return Some((copy, votes));
+            }
+        }
+        None
     }
 
     /// The votes for the copy that most replicas have.
-    pub(super) fn best(&self) -> Quorum {
-        let votes = self.copies.iter().map(|(_, copy)| self.votes(*copy));
-        votes.max_by_key(Quorum::acked).unwrap_or_else(|| self.needed.clone())
+    pub(super) fn most_votes(&self) -> Quorum {
+        let tallies = self.copies.iter().map(|(_, copy)| self.votes_for(*copy));
+        tallies.max_by_key(Quorum::acked).unwrap_or_else(|| self.needed.clone())
     }
 
-    fn object(&self, digest: u64) -> Option<Bytes> {
-        self.objects.iter().find(|(known, _)| *known == digest).map(|(_, object)| object.clone())
+    fn envelope_with(&self, digest: u64) -> Option<Bytes> {
+        let (_, envelope) = self.envelopes.iter().find(|(known, _)| *known == digest)?;
+        Some(envelope.clone())
     }
 
-    /// Records what a replica holds. `None`: it has no vote at the moment.
-    fn add(&mut self, node: NodeId, value: Option<ReplicaValue>) {
-        self.fetching = self.fetching.filter(|fetching| *fetching != node);
+    /// Records what a replica holds, in place of what it has reported before. With `None`, the replica has no vote.
+    fn note_reply(&mut self, node: NodeId, value: Option<ReplicaValue>) {
+        if self.fetching == Some(node) {
+            self.fetching = None;
+        }
         self.copies.retain(|(known, _)| *known != node);
+
         let copy = match value {
             Some(ReplicaValue::Missing) => None,
             Some(ReplicaValue::Digest(digest)) => Some(digest),
-            Some(ReplicaValue::Object(object)) if Object::digest(&object).is_some() => {
-                let digest = Object::digest(&object);
-                self.objects.extend(digest.map(|digest| (digest, object)));
-                digest
+            Some(ReplicaValue::Object(envelope)) => {
+                let Some(digest) = Object::digest(&envelope) else { return self.replies.fail(node) };
+                self.envelopes.push((digest, envelope));
+                Some(digest)
             }
-            Some(ReplicaValue::Object(_) | ReplicaValue::Unknown(_)) | None => return self.asked.fail(node),
+            Some(ReplicaValue::Unknown(_)) | None => return self.replies.fail(node),
         };
-        self.asked.ack(node);
+
+        self.replies.ack(node);
         self.copies.push((node, copy));
     }
 }
 
 impl Register {
     pub(super) fn begin_agreement(&mut self, now: Now, actions: &mut RegisterActions) {
-        self.enter(Step::Agreeing(Agreement::new(self.plan.quorum.clone())));
+        self.enter(RegisterPhase::Agreeing(Agreement::new(self.plan.quorum.clone())));
+        self.ask_needed_replicas(actions);
+        self.wake_when_late(now, actions);
+    }
+
+    /// Asks as many replicas as a majority of replies still needs.
+    fn ask_needed_replicas(&mut self, actions: &mut RegisterActions) {
         self.ask_for_copies(Quorum::wants, actions);
-        self.wake_for_late(now, actions);
     }
 
-    pub(super) fn wake_for_late(&self, now: Now, actions: &mut RegisterActions) {
-        let late_at = now + self.timers.late_after(&self.plan.scope.view);
-        actions.push(RegisterAction::WakeAt(late_at.min(self.request.deadline)));
+    /// Asks all replicas that were not asked yet.
+    fn ask_remaining_replicas(&mut self, now: Now, actions: &mut RegisterActions) {
+        self.ask_for_copies(Quorum::is_open, actions);
+        self.wake_when_late(now, actions);
     }
 
-    /// Asks the replicas that are chosen, nearest first. The first of all is asked for the object, the others for digests.
+    /// Asks the replicas for which `is_chosen` is true, nearest first.
     fn ask_for_copies(&mut self, is_chosen: impl Fn(&Quorum, NodeId) -> bool, actions: &mut RegisterActions) {
-        let Step::Agreeing(agreement) = &mut self.step else { return };
+        let RegisterPhase::Agreeing(agreement) = &mut self.phase else { return };
+
         for node in self.plan.write_set().map(|replica| replica.node) {
-            if !is_chosen(&agreement.asked, node) {
+            if !is_chosen(&agreement.replies, node) {
                 continue;
             }
-            agreement.asked.ask(node);
-            actions.push(if node == self.plan.this {
-                RegisterAction::ReadHere(self.number)
-            } else {
-                let want = if actions.is_empty() && agreement.copies.is_empty() { Want::Object } else { Want::Digest };
-                let request = ReplicaRequest::Read { key: self.request.key.clone(), want };
-                RegisterAction::Send { step: self.number, to: node, request, deadline: self.request.deadline }
-            });
+            agreement.replies.ask(node);
+
+            if node == self.plan.this {
+                actions.push(RegisterAction::ReadHere(self.step));
+                continue;
+            }
+
+            // One replica is enough to send the object.
+            let is_first = actions.is_empty() && agreement.copies.is_empty();
+            let want = if is_first { Want::Object } else { Want::Digest };
+            let request = ReplicaRequest::Read { key: self.request.key.clone(), want };
+            actions.push(RegisterAction::Send { step: self.step, to: node, request, deadline: self.request.deadline });
         }
     }
 
     pub(super) fn on_agreement_event(&mut self, event: RegisterEvent, now: Now, actions: &mut RegisterActions) {
-        let Step::Agreeing(agreement) = &mut self.step else { return };
-        let this = self.plan.this;
-        let (node, value) = match event {
+        let RegisterPhase::Agreeing(agreement) = &mut self.phase else { return };
+
+        match event {
             RegisterEvent::Wake => return self.on_late_copies(now, actions),
-            RegisterEvent::ReadHere(stored) => (this, stored.map(|stored| ReplicaValue::of(stored, Want::Object))),
-            RegisterEvent::Reply { from, result: Ok(ReplicaReply::Value(value)) } => (from, Some(value)),
-            RegisterEvent::Reply { from, .. } => (from, None),
+            RegisterEvent::ReadHere(stored) => {
+                let value = stored.map(|stored| ReplicaValue::of(stored, Want::Object));
+                agreement.note_reply(self.plan.this, value);
+            }
+            RegisterEvent::Reply { from, result: Ok(ReplicaReply::Value(value)) } => {
+                agreement.note_reply(from, Some(value))
+            }
+            RegisterEvent::Reply { from, .. } => agreement.note_reply(from, None),
             _ => return,
-        };
-        agreement.add(node, value);
+        }
+
         self.check_agreement(now, actions);
     }
 
-    /// A replica is late. The others are asked as well. If enough have answered by then, the leader is.
+    /// Handles a replica that is late.
     fn on_late_copies(&mut self, now: Now, actions: &mut RegisterActions) {
-        let Step::Agreeing(agreement) = &self.step else { return };
-        match agreement.asked.decision() {
+        let RegisterPhase::Agreeing(agreement) = &self.phase else { return };
+
+        match agreement.replies.decision() {
+            Decision::Undecided => self.ask_remaining_replicas(now, actions),
+            // A majority has replied without giving a result, so the leader decides.
             Decision::Satisfied => self.forward(now, actions),
             Decision::Impossible => self.fail(now, actions),
-            Decision::Undecided => {
-                self.ask_for_copies(Quorum::is_open, actions);
-                self.wake_for_late(now, actions);
-            }
         }
     }
 
+    /// Answers the read if a majority agrees and its object is here. Otherwise asks for what is missing.
     fn check_agreement(&mut self, now: Now, actions: &mut RegisterActions) {
-        let Step::Agreeing(agreement) = &self.step else { return };
-        let Some((copy, votes)) = agreement.agreed() else { return self.on_different_copies(now, actions) };
-        let Some(digest) = copy else { return self.answer_read(Object::default(), &votes, actions) };
-        let Some(envelope) = agreement.object(digest) else { return self.fetch(digest, now, actions) };
-        match Object::decode(&envelope) {
-            Ok(object) => {
-                self.teach(digest, &envelope, actions);
-                self.answer_read(object.into_register(), &votes, actions);
-            }
-            Err(_) => self.forward(now, actions),
-        }
+        let RegisterPhase::Agreeing(agreement) = &self.phase else { return };
+        let Some((copy, votes)) = agreement.agreed() else { return self.on_no_agreement(now, actions) };
+
+        let Some(digest) = copy else {
+            // The majority agrees that the key does not exist.
+            return self.answer_read(Object::default(), &votes, actions);
+        };
+
+        let Some(envelope) = agreement.envelope_with(digest) else { return self.fetch(digest, now, actions) };
+        let Ok(object) = Object::decode(&envelope) else { return self.forward(now, actions) };
+
+        self.repair_other_copies(digest, &envelope, actions);
+        self.answer_read(object.into_register(), &votes, actions);
     }
 
-    fn on_different_copies(&mut self, now: Now, actions: &mut RegisterActions) {
-        let Step::Agreeing(agreement) = &self.step else { return };
-        let any =
-            |is: fn(&Quorum, NodeId) -> bool| self.plan.write_set().any(|replica| is(&agreement.asked, replica.node));
-        let (is_more_to_ask, is_waiting) = (any(Quorum::is_open), any(Quorum::is_asked));
-        match agreement.asked.decision() {
-            Decision::Undecided => self.ask_for_copies(Quorum::wants, actions),
-            Decision::Satisfied if is_more_to_ask => {
-                self.ask_for_copies(Quorum::is_open, actions);
-                self.wake_for_late(now, actions);
-            }
-            // Even without a majority: the others may have left, and the last replica knows who has the key now.
+    fn on_no_agreement(&mut self, now: Now, actions: &mut RegisterActions) {
+        let RegisterPhase::Agreeing(Agreement { replies, .. }) = &self.phase else { return };
+        let has_more_to_ask = self.plan.write_set().any(|replica| replies.is_open(replica.node));
+        let is_waiting = self.plan.write_set().any(|replica| replies.is_asked(replica.node));
+
+        match replies.decision() {
+            Decision::Undecided => self.ask_needed_replicas(actions),
+            Decision::Satisfied if has_more_to_ask => self.ask_remaining_replicas(now, actions),
+            // The read waits even if no majority can reply. The replicas that have failed may have left the cluster,
+            // and the last one can tell which nodes have the key now.
             _ if is_waiting => {}
-            Decision::Impossible => self.fail(now, actions),
             Decision::Satisfied => self.forward(now, actions),
+            Decision::Impossible => self.fail(now, actions),
         }
     }
 
-    /// Fetches the object behind a digest from a replica that has it.
+    /// Fetches the object with this digest from a replica that has it.
     fn fetch(&mut self, digest: u64, now: Now, actions: &mut RegisterActions) {
-        let Step::Agreeing(agreement) = &mut self.step else { return };
+        let RegisterPhase::Agreeing(agreement) = &mut self.phase else { return };
         if agreement.fetching.is_some() {
             return;
         }
-        let others = agreement.copies.iter().filter(|(node, _)| *node != self.plan.this);
-        let holder = others.filter(|(_, copy)| *copy == Some(digest)).map(|(node, _)| *node).next();
-        let Some(to) = holder else { return self.forward(now, actions) };
-        agreement.fetching = holder;
+
+        let holder = agreement.copies.iter().find(|(node, copy)| *node != self.plan.this && *copy == Some(digest));
+        let Some(&(to, _)) = holder else { return self.forward(now, actions) };
+        agreement.fetching = Some(to);
+
         let request = ReplicaRequest::Read { key: self.request.key.clone(), want: Want::Object };
-        actions.push(RegisterAction::Send { step: self.number, to, request, deadline: self.request.deadline });
+        actions.push(RegisterAction::Send { step: self.step, to, request, deadline: self.request.deadline });
     }
 
-    /// Sends the version of the majority to the replicas that hold another one. A later one stays.
-    fn teach(&self, digest: u64, envelope: &Bytes, actions: &mut RegisterActions) {
-        let Step::Agreeing(agreement) = &self.step else { return };
-        for (node, _) in agreement.copies.iter().filter(|(_, copy)| *copy != Some(digest)) {
-            if *node == self.plan.this {
+    /// Read repair: sends the majority's version to the replicas that hold another one. A replica keeps a later
+    /// version.
+    fn repair_other_copies(&self, digest: u64, envelope: &Bytes, actions: &mut RegisterActions) {
+        let RegisterPhase::Agreeing(agreement) = &self.phase else { return };
+
+        for &(node, copy) in &agreement.copies {
+            if copy == Some(digest) {
+                continue;
+            }
+
+            if node == self.plan.this {
                 actions.push(RegisterAction::LearnHere(envelope.clone()));
             } else {
-                let (key, object) = (self.request.key.clone(), envelope.clone());
-                self.send(*node, RegisterMessage::Learn { key, object }, actions);
+                let message = RegisterMessage::Learn { key: self.request.key.clone(), object: envelope.clone() };
+                self.send(node, message, actions);
             }
         }
     }
 
     fn answer_read(&mut self, object: Object, votes: &Quorum, actions: &mut RegisterActions) {
         assert_eq!(votes.decision(), Decision::Satisfied, "invariant: a majority has the version of a read (L1)");
+
         if let Some(version) = object.register() {
             actions.push(RegisterAction::NoteVersion { dot: version.dot, confirmed_in: Round(0) });
         }
+
         let answer = ReadAnswer {
             object: Box::new(object),
             acks: votes.acked(),

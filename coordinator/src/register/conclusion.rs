@@ -1,39 +1,61 @@
-//! Turns the leader's decision into an answer, once a majority has accepted it.
+//! The last step of a request that this node leads.
+//!
+//! The leader's store has evaluated the request, and a majority has the version on which the result is based. This file
+//! turns that result into the response.
 
 use rondo_ring::ClusterVersion;
 use rondo_storage::store::{Proposed, RegisterOutcome};
-use rondo_storage::versions::{Object, Round};
+use rondo_storage::versions::{Dot, Object, Round};
 
 use super::{Register, RegisterAction, RegisterActions, RegisterAnswer};
 use crate::Now;
 use crate::answer::{Failure, ReadAnswer, WriteAnswer};
 
 impl Register {
+    /// Answers the request. `acks` is the number of replicas that are known to have the version.
     pub(super) fn conclude(&mut self, proposed: &Proposed, acks: u8, now: Now, actions: &mut RegisterActions) {
+        // A minority follows another leader, and accepts nothing from this node until this node has a higher round. The
+        // response does not wait for that election.
         if self.outvoted_by > proposed.round {
-            // A minority follows another leader. It accepts nothing from this one before it has a higher round.
-            actions.push(RegisterAction::Elect {
-                step: self.number,
-                above: self.outvoted_by,
-                failed_in: self.tried_in,
-            });
+            self.ask_for_election(actions);
         }
-        let object = proposed.object.as_ref().map(Object::decode_verified);
-        let Ok(object) = object.unwrap_or_else(|| Ok(Object::default())) else { return self.fail(now, actions) };
-        let (object, n) = (object.into_register(), self.request.n.get());
+
+        let decoded = match &proposed.object {
+            Some(envelope) => Object::decode_verified(envelope),
+            None => Ok(Object::default()),
+        };
+        let Ok(object) = decoded else { return self.fail(now, actions) };
+        let object = object.into_register();
+
         if let Some(version) = object.register() {
             assert!(Round::of(version.dot) <= proposed.round, "invariant: a leader confirms no later round (L2)");
             actions.push(RegisterAction::NoteVersion { dot: version.dot, confirmed_in: proposed.round });
         }
-        let answer = match &proposed.outcome {
+
+        let answer = self.answer_for(&proposed.outcome, object, acks);
+        self.answer(answer, actions);
+    }
+
+    fn answer_for(&self, outcome: &RegisterOutcome, object: Object, acks: u8) -> Result<RegisterAnswer, Failure> {
+        match outcome {
             RegisterOutcome::Read => Ok(RegisterAnswer::Read(ReadAnswer {
                 object: Box::new(object),
                 acks,
-                n,
+                n: self.request.n.get(),
                 sloppy: false,
                 is_unanimous: true,
                 store: None,
             })),
+            RegisterOutcome::Written { dot, sum } => {
+                let write = self.write_answer(*dot, &object, acks);
+                Ok(RegisterAnswer::Written { write, sum: *sum })
+            }
+            RegisterOutcome::Replayed { dot, sum } => {
+                let mut write = self.write_answer(*dot, &object, acks);
+                write.is_replayed = self.plan.scope.view.cluster_version() >= ClusterVersion::REPLAYED_ANSWERS;
+                Ok(RegisterAnswer::Written { write, sum: *sum })
+            }
+            RegisterOutcome::Intent(answer) => Ok(RegisterAnswer::Intent(*answer)),
             RegisterOutcome::Refused { etag, context } => Err(Failure::ConditionFailed {
                 etag: etag.clone(),
                 context: context.clone(),
@@ -41,34 +63,37 @@ impl Register {
             }),
             RegisterOutcome::Overtaken => Err(Failure::Overtaken),
             RegisterOutcome::Locked(lock) => Err(Failure::Locked(lock.clone())),
-            RegisterOutcome::Intent(answer) => Ok(RegisterAnswer::Intent(*answer)),
             RegisterOutcome::NotANumber => Err(Failure::NotANumber),
             RegisterOutcome::Invalid(error) => Err(Failure::Document(error.clone())),
-            RegisterOutcome::Written { dot, sum } | RegisterOutcome::Replayed { dot, sum } => {
-                let marks_replays = self.plan.scope.view.cluster_version() >= ClusterVersion::REPLAYED_ANSWERS;
-                let version = object.register().filter(|version| version.name() == *dot);
-                let (modified_us, expires_us) =
-                    version.map_or((0, 0), |version| (version.metadata.modified_us, version.metadata.expires_us));
-                let siblings = u32::from(version.is_some_and(|version| version.value.is_some()));
-                let (dot, context) = (*dot, [*dot].into_iter().collect());
-                let write = WriteAnswer {
-                    dot,
-                    context,
-                    siblings,
-                    modified_us,
-                    expires_us,
-                    acks,
-                    n,
-                    hinted: 0,
-                    sloppy: false,
-                    sum: None,
-                    has_counters: false,
-                    citations: Default::default(),
-                    is_replayed: marks_replays && matches!(proposed.outcome, RegisterOutcome::Replayed { .. }),
-                };
-                Ok(RegisterAnswer::Written { write, sum: *sum })
-            }
+        }
+    }
+
+    /// The response to the write with this dot. `object` is what the key holds now.
+    fn write_answer(&self, dot: Dot, object: &Object, acks: u8) -> WriteAnswer {
+        let mut answer = WriteAnswer {
+            dot,
+            context: [dot].into_iter().collect(),
+            siblings: 0,
+            modified_us: 0,
+            expires_us: 0,
+            acks,
+            n: self.request.n.get(),
+            hinted: 0,
+            sloppy: false,
+            sum: None,
+            has_counters: false,
+            citations: Default::default(),
+            is_replayed: false,
         };
-        self.answer(answer, actions);
+
+        // If the request is a retry, a later write may have replaced its version. The details are then unknown.
+        if let Some(version) = object.register()
+            && version.name() == dot
+        {
+            answer.siblings = u32::from(version.value.is_some());
+            answer.modified_us = version.metadata.modified_us;
+            answer.expires_us = version.metadata.expires_us;
+        }
+        answer
     }
 }

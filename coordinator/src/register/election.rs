@@ -1,7 +1,15 @@
-//! A node becomes the leader of a group of keys: a majority of their replicas promises it a new round.
+//! Makes this node the leader of a partition: a majority of the replicas promises it a new round (phase 1 of Paxos).
 //!
-//! While the partition changes hands, that means a majority of the old and one of the new replicas. The promises belong to
-//! these replicas. When the next step of the move begins, the leader needs new ones.
+//! The driver runs an [`Election`] when a request needs this node to lead. The election is for a [`Group`], which here
+//! means the keys of one partition in buckets with the same N. It has these steps:
+//!
+//! 1. This node promises the next round to itself.
+//! 2. It asks the other replicas for the same promise.
+//! 3. With a majority, it leads. If replicas *outvote* it, because they have promised that round or a higher one to
+//!    another node, it starts again with a still higher round.
+//!
+//! While the partition moves, the election needs a majority of the old replicas and a majority of the new ones. The
+//! promises hold only for these replicas, so the leader needs new promises when the next step of the move begins.
 
 use std::sync::Arc;
 
@@ -22,12 +30,13 @@ use crate::plan::{Plan, Purpose};
 use crate::quorum::Decision;
 use crate::timers::STEPS_MAX;
 
-/// How often a node asks for a higher round, if other nodes ask at the same time.
+/// How many rounds one election tries, if other nodes ask for promises at the same time.
 const ROUNDS_MAX: u8 = 5;
-/// The same in a slow election of a replica that is not the first choice. Its first round may only find out which one is the highest.
+/// How many rounds a slow election tries if this node is not the first choice as leader. It gets two, because the first
+/// may only reveal the highest round so far.
 const LATER_REPLICA_ROUNDS_MAX: u8 = 2;
 /// The round trips that a new leader needs for its first request: the promises, a consultation and the write.
-const LEADER_STEPS: u32 = 3;
+const LEADER_ROUND_TRIPS: u32 = 3;
 
 /// A task for the driver.
 #[derive(Clone, Debug)]
@@ -62,7 +71,7 @@ pub enum ElectionEvent {
         /// Its reply, or the reason why there is none.
         result: Result<ReplicaReply, ReplicaError>,
     },
-    /// No event has come for [`Election::LATE_AFTER`]. Has the newest view of this node.
+    /// No event has come for [`Election::LATE_AFTER`]. Carries the newest view of this node.
     Late(Arc<View>),
     /// The time for the election is over.
     TimedOut,
@@ -76,52 +85,75 @@ pub type ElectionActions = SmallVec<ElectionAction, 7>;
 pub struct Election {
     group: Group,
     plan: Plan,
+    /// The round for which promises are being collected.
     round: Round,
     /// The highest round that a replica has promised to another node.
     outvoted_by: Round,
-    rounds: u8,
+    rounds_tried: u8,
     rounds_max: u8,
-    /// Whether a replica has refused because the partition has other replicas by now.
+    /// Whether a replica has refused because the partition now has other replicas.
     has_moved: bool,
 }
 
 impl Election {
     /// The time that an election may take.
     pub const PATIENCE: Now = Now::from_secs(1);
-    /// How long a suspect replica is awaited if another one would promise a higher round.
+    /// How long an election waits for a replica that seems to be down, if another replica would promise a higher round.
     pub const LATE_AFTER: Now = Now::from_millis(50);
 
-    /// [`PATIENCE`](Self::PATIENCE) or what the nodes need at this pace, and the time that the ballots travel.
+    /// The time limit of this election. It is longer than [`PATIENCE`](Self::PATIENCE) if the nodes are slow (see
+    /// [`pace`](crate::pace)) or far apart.
     pub fn patience(&self, pace: Now) -> Now {
-        Self::PATIENCE.max(Awaited::Election.limit(pace)) + STEPS_MAX * self.plan.farthest()
+        let working_time = Self::PATIENCE.max(Awaited::Election.limit(pace));
+        let travel_time = STEPS_MAX * self.plan.farthest();
+        working_time + travel_time
     }
 
-    /// How long this node asks for no round after another one has asked it for a promise (L6). Each replica waits a round trip
-    /// longer than the one before it, so that they do not all begin again at the same moment.
+    /// How long this node holds back its own election after another node has asked it for a promise. The other node
+    /// needs that time to finish a request (L6).
     pub fn restraint(&self) -> Now {
-        let place = self.plan.leaders().iter().take_while(|node| **node != self.plan.this).count();
-        if mutant("deposes new leaders") { Now::ZERO } else { (LEADER_STEPS + place as u32) * self.plan.farthest() }
+        // Each replica waits a round trip longer than the one before it, so that they do not all start at once.
+        let replicas_ahead = self.plan.leaders().iter().take_while(|node| **node != self.plan.this).count();
+
+        if mutant("deposes new leaders") {
+            return Now::ZERO;
+        }
+        (LEADER_ROUND_TRIPS + replicas_ahead as u32) * self.plan.farthest()
     }
 
-    /// Begins an election. `above`: the highest round that this node knows of.
+    /// Begins an election. `above` is the highest round that this node knows of.
     pub fn start(group: Group, above: Round, view: &Arc<View>) -> (Self, ElectionActions) {
-        Self::among(ConsistencyLevel::Quorum, group, above, view)
+        Self::start_at_level(ConsistencyLevel::Quorum, group, above, view)
     }
 
-    /// Begins an election in which all replicas must promise. A node that was refilled needs it before its votes count again:
-    /// it may have forgotten a promise, and at least one of the others has made the same. Lost members are left out. They
-    /// stay replicas until the partition has moved, and that move may wait for this node.
+    /// Begins an election in which all replicas must promise, except lost members.
+    ///
+    /// A node that was refilled needs such an election before its votes count again. It may have forgotten a promise,
+    /// but at least one of the other replicas has made the same promise.
     pub fn after_refill(group: Group, above: Round, view: &Arc<View>) -> (Self, ElectionActions) {
-        Self::among(ConsistencyLevel::All, group, above, view)
+        Self::start_at_level(ConsistencyLevel::All, group, above, view)
     }
 
-    fn among(level: ConsistencyLevel, group: Group, above: Round, view: &Arc<View>) -> (Self, ElectionActions) {
+    fn start_at_level(
+        level: ConsistencyLevel,
+        group: Group,
+        above: Round,
+        view: &Arc<View>,
+    ) -> (Self, ElectionActions) {
         let (token, _) = view.partitions().tokens(group.partition);
         let plan = Plan::new(view, token, group.n, Purpose::Write(level));
-        let mut election =
-            Self { group, plan, round: above, outvoted_by: above, rounds: 0, rounds_max: ROUNDS_MAX, has_moved: false };
+        let mut election = Self {
+            group,
+            plan,
+            round: above,
+            outvoted_by: above,
+            rounds_tried: 0,
+            rounds_max: ROUNDS_MAX,
+            has_moved: false,
+        };
+
         let mut actions = ElectionActions::new();
-        election.ask(&mut actions);
+        election.try_next_round(&mut actions);
         (election, actions)
     }
 
@@ -130,30 +162,51 @@ impl Election {
         matches!(self.plan.scope.purpose, Purpose::Write(ConsistencyLevel::All))
     }
 
-    /// The epoch of the replicas that are asked.
+    /// The epoch of the topology whose replicas are asked.
     pub fn planned(&self) -> Epoch {
         self.plan.epoch
     }
 
-    /// First promises the next round here. So no two elections of this node ask for the same round.
-    fn ask(&mut self, actions: &mut ElectionActions) {
-        let next = self.outvoted_by.max(self.round).0.checked_add(1).map(Round);
-        let (Some(round), true) = (next, self.plan.takes_writes(self.plan.this) && self.rounds < self.rounds_max)
-        else {
+    /// Begins a round above all known ones. This node promises the round before it asks the others, so that no two of
+    /// its elections ask for the same round.
+    fn try_next_round(&mut self, actions: &mut ElectionActions) {
+        let is_replica = self.plan.takes_writes(self.plan.this);
+        if !is_replica || self.rounds_tried >= self.rounds_max {
             return self.fail(actions);
-        };
-        (self.round, self.rounds) = (round, self.rounds + 1);
-        self.plan.quorum = self.plan.anew(self.plan.scope.purpose).quorum;
-        self.plan.quorum.ask(self.plan.this);
-        if self.is_after_refill() && !mutant("awaits lost members") {
-            let members = self.plan.scope.view.topology().members().iter();
-            members.filter(|member| member.role == Role::Lost).for_each(|lost| self.plan.quorum.ack(lost.id));
         }
-        self.plan.down_in_write_set().into_iter().for_each(|replica| self.plan.quorum.fail(replica));
+
+        let highest = self.outvoted_by.max(self.round);
+        let Some(next) = highest.0.checked_add(1) else { return self.fail(actions) };
+        self.round = Round(next);
+        self.rounds_tried += 1;
+
+        self.reset_votes();
         if self.plan.quorum.decision() == Decision::Impossible {
             return self.fail(actions);
         }
-        actions.push(ElectionAction::PromiseHere(round));
+
+        actions.push(ElectionAction::PromiseHere(self.round));
+    }
+
+    /// Sets up the tally for a new round.
+    fn reset_votes(&mut self) {
+        self.plan.quorum = self.plan.anew(self.plan.scope.purpose).quorum;
+        self.plan.quorum.ask(self.plan.this);
+
+        // An election after a refill must not wait for lost members. They stay replicas until the partition has moved,
+        // and that move may be waiting for this node.
+        let awaits_lost_members = mutant("awaits lost members");
+        if self.is_after_refill() && !awaits_lost_members {
+            for member in self.plan.scope.view.topology().members() {
+                if member.role == Role::Lost {
+                    self.plan.quorum.ack(member.id);
+                }
+            }
+        }
+
+        for replica in self.plan.down_in_write_set() {
+            self.plan.quorum.fail(replica);
+        }
     }
 
     /// Handles an event and returns the actions that follow.
@@ -162,90 +215,115 @@ impl Election {
         match event {
             ElectionEvent::Promised(Ok(())) => {
                 self.plan.quorum.ack(self.plan.this);
-                for to in self.plan.reachable_in_write_set() {
-                    self.plan.quorum.ask(to);
-                    let (group, round, after_refill) = (self.group, self.round, self.is_after_refill());
-                    let message = RegisterMessage::Promise { group, round, after_refill };
-                    let request = ReplicaRequest::Register(Box::new(message));
-                    actions.push(ElectionAction::Send { to, round: self.round, request });
-                }
+                self.ask_for_promises(&mut actions);
+                self.count_promises(&mut actions);
             }
             ElectionEvent::Promised(Err(StoreError::Outvoted(by))) => {
                 self.outvoted_by = by;
-                self.ask(&mut actions);
-                return actions;
+                self.try_next_round(&mut actions);
             }
             ElectionEvent::Promised(Err(error)) => {
                 self.has_moved = error == StoreError::Moved;
                 self.fail(&mut actions);
-                return actions;
             }
-            ElectionEvent::Late(view) if self.has_disk_stalled(&view) => {
-                self.fail(&mut actions);
-                return actions;
+            ElectionEvent::Reply { round, .. } if round != self.round => {}
+            ElectionEvent::Reply { from, result, .. } => {
+                self.note_reply(from, result);
+                self.count_promises(&mut actions);
             }
-            ElectionEvent::Late(view) => {
-                self.rounds_max = self.rounds_max_in(&view);
-                let is_stuck = awaits_only_suspects(&self.plan, &self.plan.quorum, &view);
-                if is_stuck && self.outvoted_by >= self.round {
-                    self.ask(&mut actions);
-                }
-                return actions;
+            ElectionEvent::Late(view) => self.on_late(&view, &mut actions),
+            ElectionEvent::TimedOut => self.fail(&mut actions),
+        }
+        actions
+    }
+
+    fn ask_for_promises(&mut self, actions: &mut ElectionActions) {
+        let round = self.round;
+        let after_refill = self.is_after_refill();
+
+        for to in self.plan.reachable_in_write_set() {
+            self.plan.quorum.ask(to);
+            let message = RegisterMessage::Promise { group: self.group, round, after_refill };
+            let request = ReplicaRequest::Register(Box::new(message));
+            actions.push(ElectionAction::Send { to, round, request });
+        }
+    }
+
+    fn note_reply(&mut self, from: NodeId, result: Result<ReplicaReply, ReplicaError>) {
+        match result {
+            Ok(ReplicaReply::Register(RegisterReply::Promised)) => self.plan.quorum.ack(from),
+            Ok(ReplicaReply::Register(RegisterReply::Outvoted(by))) => {
+                self.outvoted_by = self.outvoted_by.max(by);
+                self.plan.quorum.fail(from);
             }
-            ElectionEvent::TimedOut => {
-                self.fail(&mut actions);
-                return actions;
-            }
-            ElectionEvent::Reply { round, .. } if round != self.round => return actions,
-            ElectionEvent::Reply { from, result: Ok(ReplicaReply::Moved(_)), .. } => {
+            Ok(ReplicaReply::Moved(_)) => {
                 self.has_moved = true;
                 self.plan.quorum.fail(from);
             }
-            ElectionEvent::Reply { from, result: Ok(ReplicaReply::Register(reply)), .. } => match reply {
-                RegisterReply::Promised => self.plan.quorum.ack(from),
-                RegisterReply::Outvoted(by) => {
-                    self.outvoted_by = self.outvoted_by.max(by);
-                    self.plan.quorum.fail(from);
-                }
-                RegisterReply::Answered(_) => self.plan.quorum.fail(from),
-            },
-            ElectionEvent::Reply { from, .. } => self.plan.quorum.fail(from),
+            Ok(_) | Err(_) => self.plan.quorum.fail(from),
         }
+    }
+
+    fn count_promises(&mut self, actions: &mut ElectionActions) {
         match self.plan.quorum.decision() {
             Decision::Undecided => {}
             Decision::Satisfied => {
                 assert!(!self.plan.quorum.is_asked(self.plan.this), "invariant: a leader has promised its own round");
                 actions.push(ElectionAction::Finish(Ok(self.round)));
             }
-            Decision::Impossible if self.outvoted_by >= self.round => self.ask(&mut actions),
-            Decision::Impossible => self.fail(&mut actions),
+            Decision::Impossible if self.is_outvoted() => self.try_next_round(actions),
+            Decision::Impossible => self.fail(actions),
         }
-        actions
     }
 
-    /// If two replicas have slow elections at the same time, each round of one outvotes that of the other. So the later replica gives up.
-    fn rounds_max_in(&self, view: &Arc<View>) -> u8 {
+    /// Whether a replica has refused the current round, but would promise a higher one.
+    fn is_outvoted(&self) -> bool {
+        self.outvoted_by >= self.round
+    }
+
+    fn on_late(&mut self, view: &Arc<View>, actions: &mut ElectionActions) {
+        if self.has_disk_stalled(view) {
+            return self.fail(actions);
+        }
+
+        self.rounds_max = self.rounds_max_when_slow(view);
+
+        // The missing promises are unlikely to come, but a higher round can win the replica that has outvoted this one.
+        let is_stuck = awaits_only_suspects(&self.plan, &self.plan.quorum, view);
+        if is_stuck && self.is_outvoted() {
+            self.try_next_round(actions);
+        }
+    }
+
+    /// If two replicas have slow elections at the same time, each new round of one outvotes the other. So a replica
+    /// that is not the first choice as leader gives up early.
+    fn rounds_max_when_slow(&self, view: &Arc<View>) -> u8 {
         let (token, _) = view.partitions().tokens(self.group.partition);
         let leaders = Plan::new(view, token, self.group.n, self.plan.scope.purpose).leaders();
-
         let is_first = leaders.first() == Some(&self.plan.this);
-        if is_first || self.is_after_refill() || mutant("takes over again and again") {
-            ROUNDS_MAX
-        } else {
-            LATER_REPLICA_ROUNDS_MAX
+
+        if mutant("takes over again and again") {
+            return ROUNDS_MAX;
         }
+        if is_first || self.is_after_refill() { ROUNDS_MAX } else { LATER_REPLICA_ROUNDS_MAX }
     }
 
-    /// Whether this node has stepped down since the election began, because its disk has stalled. If it had done so before, the
-    /// others were asked already.
+    /// Whether this node has stepped down since the election began, because its disk has stalled.
     fn has_disk_stalled(&self, view: &View) -> bool {
-        !self.is_after_refill() && !self.plan.steps_down(&self.plan.scope.view) && self.plan.steps_down(view)
+        if self.is_after_refill() {
+            return false;
+        }
+
+        // If this node had stepped down before the election, the other replicas have already been asked to lead.
+        let had_stepped_down = self.plan.steps_down(&self.plan.scope.view);
+        !had_stepped_down && self.plan.steps_down(view)
     }
 
     fn fail(&self, actions: &mut ElectionActions) {
-        let failure = match self.has_moved || !self.plan.takes_writes(self.plan.this) {
-            true => Failure::Moved(Box::new(self.plan.replicas())),
-            false => self.plan.quorum.unavailable(Outcome::NotApplied),
+        let failure = if self.has_moved || !self.plan.takes_writes(self.plan.this) {
+            Failure::Moved(Box::new(self.plan.replicas()))
+        } else {
+            self.plan.quorum.unavailable(Outcome::NotApplied)
         };
         actions.push(ElectionAction::Finish(Err(failure)));
     }

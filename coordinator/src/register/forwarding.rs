@@ -1,10 +1,14 @@
-//! A request on its way to the leader.
+//! Takes a client's request on a register to the leader, which may be this node.
 //!
-//! The first replica that seems to be up is asked. If it cannot be reached, refuses, stays silent or is far slower than the other
-//! replicas, the next one is asked, and takes over. Every request has an id, which its key remembers for a while. So a replica recognises what another one
-//! has carried out already (L3).
+//! The *candidates* are the key's replicas, in an order on which all nodes agree. The first one that seems to be up is
+//! asked. If it cannot be reached, refuses, stays silent or is far slower than the other replicas, the next one is
+//! asked, and takes over. The [`Forwarder`](crate::forwarder::Forwarder) decides how long each candidate has; this file
+//! decides what their replies mean.
 //!
-//! A node may be slow to install a topology. Its requests then go to the replicas that know it.
+//! A request is carried out at most once, even if several candidates get it (L3). It has an id, which its key remembers
+//! for a while, so a replica recognises a request that another replica has already carried out.
+//!
+//! If this node is slow to install a new topology, its requests go to the replicas that already know that topology.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -15,12 +19,12 @@ use rondo_storage::versions::Round;
 
 use super::{
     ForwardedProposal, Register, RegisterAction, RegisterActions, RegisterAnswer, RegisterEvent, RegisterMessage,
-    RegisterReply, Step, plan,
+    RegisterPhase, RegisterReply, majority_plan,
 };
 use crate::Now;
 use crate::answer::{Failure, Outcome};
 use crate::forwarder::{Limits, Setback};
-use crate::message::{Refusal, ReplicaError, ReplicaReply};
+use crate::message::{MovedReplicas, Refusal, ReplicaError, ReplicaReply};
 use crate::pace::Measure;
 
 /// What the nodes that were asked to lead have reported.
@@ -28,103 +32,129 @@ use crate::pace::Measure;
 pub(super) struct Forwarding {
     /// The last failure that a replica has reported.
     failure: Option<Failure>,
-    /// Whether a replica that was asked may have become the leader since: it has only declined, or the order has changed.
+    /// Whether a replica that was asked earlier may have become the leader since. That is possible if it has only
+    /// declined, or if the order of the candidates has changed.
     may_have_missed_leader: bool,
-    /// The newest epoch with which a node has answered that it does not own the key.
+    /// The newest epoch in which a node has replied that it is not a replica of the key.
     moved_in: Option<Epoch>,
 }
 
 impl Register {
     /// Hands the request to the leader, which can be this node.
     pub(super) fn forward(&mut self, now: Now, actions: &mut RegisterActions) {
+        let this = self.plan.this;
         let mut candidates = self.plan.leaders();
-        candidates.retain(|node| *node != self.plan.this || !self.cannot_lead);
-        if self.is_behind(now) {
-            let others = self.plan.write_only.iter().filter(|replica| replica.liveness == Liveness::Up);
-            candidates.extend(others.map(|replica| replica.node).filter(|node| *node != self.plan.this));
-            candidates.sort_by_key(|node| *node == self.plan.this);
+        if self.cannot_lead {
+            candidates.retain(|node| *node != this);
         }
-        self.leaders.seeks_common_node = true;
-        self.leaders.begin(candidates);
-        self.enter(Step::Forwarding(Forwarding::default()));
+
+        // The other replicas have a newer topology, in which the partition's new replicas may lead. They refuse to
+        // follow this node, so it goes last.
+        if self.is_behind(now) {
+            for replica in &self.plan.write_only {
+                if replica.liveness == Liveness::Up && replica.node != this {
+                    candidates.push(replica.node);
+                }
+            }
+            candidates.sort_by_key(|node| *node == this);
+        }
+
+        self.forwarder.seeks_common_node = true;
+        self.forwarder.begin(candidates);
+        self.enter(RegisterPhase::Forwarding(Forwarding::default()));
         self.ask_next(now, actions);
     }
 
-    /// Compares a leader that is late with the other replicas. The driver calls this before each wake-up, and before
-    /// each [setback](ReplicaReply::is_setback).
+    /// Gives a late leader more time if the other replicas are no quicker. The driver calls this before each wake-up,
+    /// and before each [setback](ReplicaReply::is_setback).
     pub fn compare(&mut self, measure: Measure<'_>, now: Now) {
-        if matches!(self.step, Step::Forwarding(_)) {
-            self.leaders.compare(&self.request.key, &self.plan, measure, now);
+        if matches!(self.phase, RegisterPhase::Forwarding(_)) {
+            self.forwarder.compare(&self.request.key, &self.plan, measure, now);
         }
     }
 
-    /// Whether the last replica has failed for lack of votes, and the plan has no better one.
+    /// Whether the last candidate has failed for lack of votes, and asking the next one is unlikely to help.
     fn is_exhausted(&self) -> bool {
-        let Step::Forwarding(forwarding) = &self.step else { return false };
+        let RegisterPhase::Forwarding(forwarding) = &self.phase else { return false };
         if !matches!(forwarding.failure, Some(Failure::Unavailable { .. })) {
             return false;
         }
 
-        // That leader would keep outvoting the present replica. But a replica that is still at work is heard first.
-        if forwarding.may_have_missed_leader && !self.leaders.may_begin() {
+        // If an earlier candidate leads by now, it would keep outvoting the next one. But a candidate that may still
+        // begin the request is heard first.
+        if forwarding.may_have_missed_leader && !self.forwarder.may_begin() {
             return true;
         }
 
-        let mut up = self.plan.read_set.iter().map(|replica| replica.node).filter(|replica| self.can_vote(*replica));
-        !up.any(|replica| self.leaders.candidates.contains(&replica) || self.leaders.waiting.contains(&replica))
+        let replicas = self.plan.read_set.iter().map(|replica| replica.node);
+        let mut able = replicas.filter(|replica| self.can_vote(*replica));
+        !able.any(|replica| self.forwarder.candidates.contains(&replica) || self.forwarder.waiting.contains(&replica))
     }
 
-    /// Takes the newest order of the replicas, so that the request turns to the same leader as newer requests do.
-    fn follow_health(&mut self, view: &Arc<View>) {
-        if Arc::ptr_eq(view, &self.plan.scope.view) || mutant("keeps an outdated order of leaders") {
+    /// Adopts the newest order of the candidates, so that the request turns to the same leader as newer requests do.
+    fn follow_newest_order(&mut self, view: &Arc<View>) {
+        if mutant("keeps an outdated order of leaders") {
+            return;
+        }
+        if Arc::ptr_eq(view, &self.plan.scope.view) {
             return;
         }
 
-        let newest = plan(&self.request, view);
+        let newest = majority_plan(&self.request, view);
         let order = newest.leaders();
         if order == self.plan.leaders() {
             return;
         }
 
-        if let Step::Forwarding(forwarding) = &mut self.step {
+        if let RegisterPhase::Forwarding(forwarding) = &mut self.phase {
             forwarding.may_have_missed_leader = true;
         }
 
-        // Another topology needs a new beginning, which comes when the present replica refuses or fails. That replica may still have
-        // the key after a new one has come first. If it were asked again, the two would keep outvoting each other.
+        // With another topology the request must start again, which it does when the current candidate refuses or
+        // fails. That candidate may still be a replica although a new replica now comes first. If it were asked again,
+        // the two would keep outvoting each other.
         if newest.epoch == self.plan.epoch {
             self.plan = newest;
             self.sort_candidates(&order);
         }
     }
 
+    /// Puts the remaining candidates in this order, provided that it includes all of them.
     fn sort_candidates(&mut self, order: &[NodeId]) {
-        let place = |node: &NodeId| order.iter().position(|leader| leader == node);
-        if self.leaders.candidates.iter().all(|node| place(node).is_some()) {
+        let rank = |node: &NodeId| order.iter().position(|leader| leader == node);
+        if self.forwarder.candidates.iter().all(|node| rank(node).is_some()) {
             // The next candidate is the last one in the list.
-            self.leaders.candidates.sort_by_key(|node| Reverse(place(node)));
+            self.forwarder.candidates.sort_by_key(|node| Reverse(rank(node)));
         }
     }
 
+    /// Turns to the next candidate, as soon as that is safe.
     fn ask_next(&mut self, now: Now, actions: &mut RegisterActions) {
         if self.is_exhausted() && self.may_retry() {
-            if !self.leaders.waiting.is_empty() {
+            // A candidate that has not replied may have carried out the request.
+            if !self.forwarder.waiting.is_empty() {
                 self.note_attempt(self.request.reached);
             }
             return self.retry(now, actions);
         }
-        // What the next replica answers is final. So no other one may begin the write after that.
-        self.leaders.advance(now);
-        if self.leaders.may_begin() && self.request.operation.writes() {
+
+        // The next candidate's response is final. So it is not asked while an earlier one may still begin the write.
+        self.forwarder.advance(now);
+        if self.forwarder.may_begin() && self.request.operation.writes() {
             return self.wake_for_next(actions);
         }
-        let Some(to) = self.leaders.candidates.pop() else { return self.on_no_candidate(now, actions) };
-        if to == self.plan.this {
-            // A replica that was asked before may carry out the request at the same time.
-            return self.lead(actions);
+
+        match self.forwarder.candidates.pop() {
+            None => self.on_no_candidate(now, actions),
+            // A replica that was asked before may still be carrying out the request at the same time.
+            Some(candidate) if candidate == self.plan.this => self.lead(actions),
+            Some(candidate) => self.ask_to_lead(candidate, now, actions),
         }
+    }
+
+    fn ask_to_lead(&mut self, to: NodeId, now: Now, actions: &mut RegisterActions) {
         let Limits { remaining_ms, start_within_ms } =
-            self.leaders.ask(to, &self.plan.scope.view, &self.timers, now, self.request.deadline);
+            self.forwarder.ask(to, &self.plan.scope.view, &self.timers, now, self.request.deadline);
         let message = RegisterMessage::Propose(ForwardedProposal {
             key: self.request.key.clone(),
             n: self.request.n,
@@ -134,23 +164,30 @@ impl Register {
             remaining_ms,
             start_within_ms,
         });
+
         self.wake_for_next(actions);
         self.send(to, message, actions);
     }
 
+    /// Asks for a wake-up when the current candidate's time is over, or when its delay is to be checked.
     fn wake_for_next(&self, actions: &mut RegisterActions) {
-        let at = self.leaders.next_ask_at.min(self.leaders.compare_at());
-        actions.push(RegisterAction::WakeAt(at.min(self.request.deadline)));
+        self.wake_at(self.forwarder.next_ask_at.min(self.forwarder.compare_at()), actions);
     }
 
-    /// Waits for the replicas that were asked, or fails.
+    /// Waits for the candidates that have not replied. If all have, the request fails or starts again.
     fn on_no_candidate(&mut self, now: Now, actions: &mut RegisterActions) {
-        let Step::Forwarding(forwarding) = &mut self.step else { return };
-        if !self.leaders.waiting.is_empty() {
+        let RegisterPhase::Forwarding(forwarding) = &mut self.phase else { return };
+        if !self.forwarder.waiting.is_empty() {
             return actions.push(RegisterAction::WakeAt(self.request.deadline));
         }
+
+        // The partition has moved. After a pause, this node may know its new replicas.
+        if forwarding.moved_in.is_some() {
+            return self.pause(now, 0, actions);
+        }
+
+        // The last failure tells only of one candidate, so the outcome must come from all attempts (L4).
         match forwarding.failure.take() {
-            _ if forwarding.moved_in.is_some() => self.pause(now, 0, actions),
             Some(Failure::Unavailable { required, acked, n, .. } | Failure::TimedOut { required, acked, n, .. }) => {
                 self.answer(Err(Failure::Unavailable { required, acked, n, outcome: self.outcome }), actions);
             }
@@ -166,17 +203,38 @@ impl Register {
         now: Now,
         actions: &mut RegisterActions,
     ) {
-        self.follow_health(view);
+        self.follow_newest_order(view);
 
-        let (from, result) = match event {
-            RegisterEvent::Reply { from, result } if self.leaders.take_reply(from, &result) => (from, result),
-            RegisterEvent::Wake if self.leaders.advance(now) => {
-                self.note_attempt(self.request.reached);
-                return self.ask_next(now, actions);
-            }
-            RegisterEvent::Wake => return self.wake_for_next(actions),
-            _ => return,
-        };
+        match event {
+            RegisterEvent::Reply { from, result } => self.on_candidate_reply(from, result, now, actions),
+            RegisterEvent::Wake => self.on_forwarding_wake(now, actions),
+            _ => {}
+        }
+    }
+
+    fn on_forwarding_wake(&mut self, now: Now, actions: &mut RegisterActions) {
+        let is_turn_over = self.forwarder.advance(now);
+        if !is_turn_over {
+            return self.wake_for_next(actions);
+        }
+
+        // The silent candidate may have carried out the request.
+        self.note_attempt(self.request.reached);
+        self.ask_next(now, actions);
+    }
+
+    fn on_candidate_reply(
+        &mut self,
+        from: NodeId,
+        result: Result<ReplicaReply, ReplicaError>,
+        now: Now,
+        actions: &mut RegisterActions,
+    ) {
+        let was_expected = self.forwarder.take_reply(from, &result);
+        if !was_expected {
+            return;
+        }
+
         match result {
             Ok(ReplicaReply::Register(RegisterReply::Answered(Ok(answer)))) => {
                 if let RegisterAnswer::Written { write, .. } = &answer {
@@ -186,15 +244,15 @@ impl Register {
             }
             Ok(ReplicaReply::Register(RegisterReply::Answered(Err(failure)))) => {
                 if matches!(failure, Failure::Unavailable { .. }) {
-                    self.leaders.ask_again(from, Setback::Unfinished, now);
+                    self.forwarder.ask_again(from, Setback::Unfinished, now);
                 }
                 self.on_failure(from, failure, now, actions);
             }
-            // The first request after a delay on the link looks late too. The replica is there, so it is worth another one.
+            // The first request after a delay on the link looks late too. The replica is up, so it is worth asking
+            // again.
             Ok(ReplicaReply::Refused(Refusal::Expired)) => {
-                self.leaders.ask_again(from, Setback::Expired, now);
-                let (required, acked, n) = self.votes();
-                let failure = Failure::Unavailable { required, acked, n, outcome: Outcome::NotApplied };
+                self.forwarder.ask_again(from, Setback::Expired, now);
+                let failure = self.unavailable(Outcome::NotApplied);
                 self.on_failure(from, failure, now, actions);
             }
             Ok(_) | Err(ReplicaError::NotSent) => self.ask_next(now, actions),
@@ -205,38 +263,32 @@ impl Register {
         }
     }
 
-    /// Handles the failure that a replica reports. A refusal is final only if no other replica was asked later: that one may
-    /// have carried out the request. The last one knew that others had been asked, and has made sure that what they may have
-    /// begun never counts.
+    /// Handles the failure that a candidate reports.
     fn on_failure(&mut self, from: NodeId, failure: Failure, now: Now, actions: &mut RegisterActions) {
-        let Step::Forwarding(forwarding) = &mut self.step else { return };
-        let is_last = self.leaders.asked.last() == Some(&from);
+        let RegisterPhase::Forwarding(forwarding) = &mut self.phase else { return };
+
+        // A refusal is final only if it comes from the candidate that was asked last, because a later candidate may
+        // have carried out the request. The last candidate knew of the earlier ones, and has made sure that whatever
+        // they may have begun never takes effect.
+        let is_last = self.forwarder.asked.last() == Some(&from);
+
         match failure {
             Failure::OutcomeForgotten if is_last => return self.answer_forgotten(actions),
-            Failure::ConditionFailed { .. }
-            | Failure::IdempotencyKeyReused
-            | Failure::Overtaken
-            | Failure::Locked(_)
-            | Failure::NotANumber
-            | Failure::Document(_)
-                if is_last =>
-            {
-                return self.answer(Err(failure), actions);
-            }
+            _ if is_last && is_refusal(&failure) => return self.answer(Err(failure), actions),
             Failure::Unavailable { outcome: Outcome::Unknown, .. }
             | Failure::TimedOut { outcome: Outcome::Unknown, .. } => {
                 forwarding.failure = Some(failure);
                 self.note_attempt(self.request.reached);
             }
             Failure::Moved(replicas) => {
-                if replicas.since > forwarding.moved_in.unwrap_or(self.plan.epoch).max(self.plan.epoch) {
-                    let present =
-                        replicas.read_set.iter().take(self.request.n.get().into()).map(|replica| replica.node);
-                    let is_new = |node: &NodeId| *node != self.plan.this && !self.plan.reads_from(*node);
-                    self.leaders.candidates.splice(..0, present.filter(is_new).rev());
-                }
+                let is_news =
+                    replicas.since > self.plan.epoch && forwarding.moved_in.is_none_or(|known| replicas.since > known);
                 forwarding.moved_in = forwarding.moved_in.max(Some(replicas.since));
+                if is_news {
+                    self.add_new_replicas(&replicas);
+                }
             }
+            // The candidate has declined to lead.
             Failure::Busy => {
                 forwarding.failure = Some(failure);
                 forwarding.may_have_missed_leader = true;
@@ -244,14 +296,41 @@ impl Register {
             }
             _ => forwarding.failure = Some(failure),
         }
+
         self.ask_next(now, actions);
     }
 
-    /// Notes that a replica may have carried out the request, under a counter above this one.
-    pub(super) fn note_attempt(&mut self, after: u64) {
-        if self.request.operation.writes() {
-            self.attempted_after = Some(self.attempted_after.map_or(after, |before| before.min(after)));
-            self.outcome = Outcome::Unknown;
-        }
+    /// Adds the replicas of a newer topology as candidates, to be asked after those that are already known.
+    fn add_new_replicas(&mut self, moved: &MovedReplicas) {
+        let n = usize::from(self.request.n.get());
+        let replicas = moved.read_set.iter().take(n).map(|replica| replica.node);
+        let new_replicas = replicas.filter(|node| *node != self.plan.this && !self.plan.reads_from(*node));
+
+        // The list is in reverse order.
+        self.forwarder.candidates.splice(..0, new_replicas.rev());
     }
+
+    /// Notes that a replica may have carried out the request, in a version whose counter is above `counter_before`.
+    pub(super) fn note_attempt(&mut self, counter_before: u64) {
+        if !self.request.operation.writes() {
+            return;
+        }
+
+        let earliest = self.attempted_after.get_or_insert(counter_before);
+        *earliest = counter_before.min(*earliest);
+        self.outcome = Outcome::Unknown;
+    }
+}
+
+/// Whether the leader has evaluated the request and refused it, as opposed to having failed to carry it out.
+fn is_refusal(failure: &Failure) -> bool {
+    matches!(
+        failure,
+        Failure::ConditionFailed { .. }
+            | Failure::IdempotencyKeyReused
+            | Failure::Overtaken
+            | Failure::Locked(_)
+            | Failure::NotANumber
+            | Failure::Document(_)
+    )
 }

@@ -1,4 +1,8 @@
-//! The leader asks the other replicas for a lease, so that it can answer reads by itself (S9).
+//! Counts the votes for a lease, with which the leader of a partition can answer reads from its own copy.
+//!
+//! A replica that grants a lease helps to elect no other leader until the lease ends (S9). The driver asks for a lease
+//! for a whole [`Group`], which here means the keys of one partition in buckets with the same N. It sends the messages
+//! that [`LeaseVotes::begin`] returns, and passes the replies back.
 
 use std::sync::Arc;
 
@@ -12,53 +16,65 @@ use crate::message::{ReplicaError, ReplicaReply, ReplicaRequest};
 use crate::plan::{Plan, Purpose};
 use crate::quorum::Decision;
 
-/// Whether this node is the first to lead a group, by convention.
+/// Whether this node is the first choice as the leader of a group.
 pub fn is_first(group: Group, view: &Arc<View>) -> bool {
-    let (token, _) = view.partitions().tokens(group.partition);
-    let plan = Plan::new(view, token, group.n, Purpose::Write(ConsistencyLevel::Quorum));
+    let plan = group_plan(group, view);
     plan.leaders().first() == Some(&plan.this)
 }
 
-/// The votes for one lease. Together with the leader, those who grant it are in every majority that could elect another
-/// node.
+/// Plans for a majority of the group's replicas.
+fn group_plan(group: Group, view: &Arc<View>) -> Plan {
+    let (token, _) = view.partitions().tokens(group.partition);
+    Plan::new(view, token, group.n, Purpose::Write(ConsistencyLevel::Quorum))
+}
+
+/// The votes for one lease. It needs a majority, so every majority that could elect another node includes the leader or
+/// a replica that has granted the lease.
 #[derive(Debug)]
-pub struct LeaseVotes(Plan);
+pub struct LeaseVotes {
+    plan: Plan,
+}
 
 impl LeaseVotes {
-    /// Begins to ask. Also returns the messages to send. `None` while the partition moves: its next replicas need not know who
-    /// has a lease.
+    /// Begins the vote, and returns the messages to send. Returns `None` if this node can have no lease.
     pub fn begin(group: Group, round: Round, view: &Arc<View>) -> Option<(Self, Vec<(NodeId, ReplicaRequest)>)> {
-        let (token, _) = view.partitions().tokens(group.partition);
-        let mut plan = Plan::new(view, token, group.n, Purpose::Write(ConsistencyLevel::Quorum));
-        if !plan.write_only.is_empty() || !plan.owns() {
+        let mut plan = group_plan(group, view);
+
+        // A partition that moves has no lease, because its next replicas might not know who holds it.
+        let is_moving = !plan.write_only.is_empty();
+        if is_moving || !plan.owns() {
             return None;
         }
+
         plan.quorum.ack(plan.this);
-        let request = || ReplicaRequest::Register(Box::new(RegisterMessage::Lease { group, round }));
-        let messages = plan.reachable_in_write_set().into_iter().map(|replica| {
+
+        let replicas = plan.reachable_in_write_set();
+        let mut messages = Vec::with_capacity(replicas.len());
+        for replica in replicas {
             plan.quorum.ask(replica);
-            (replica, request())
-        });
-        let messages = messages.collect();
-        Some((Self(plan), messages))
+            let request = ReplicaRequest::Register(Box::new(RegisterMessage::Lease { group, round }));
+            messages.push((replica, request));
+        }
+
+        Some((Self { plan }, messages))
     }
 
-    /// The epoch of the replicas that are asked.
+    /// The epoch of the topology whose replicas are asked.
     pub fn planned(&self) -> Epoch {
-        self.0.epoch
+        self.plan.epoch
     }
 
     /// Counts the reply of a replica.
     pub fn on_reply(&mut self, from: NodeId, result: &Result<ReplicaReply, ReplicaError>) {
         match result {
-            Ok(ReplicaReply::Register(RegisterReply::Promised)) => self.0.quorum.ack(from),
-            _ => self.0.quorum.fail(from),
+            Ok(ReplicaReply::Register(RegisterReply::Promised)) => self.plan.quorum.ack(from),
+            _ => self.plan.quorum.fail(from),
         }
     }
 
-    /// Whether the lease is granted. `None`: not yet.
+    /// Whether the lease is granted, or `None` while that depends on further replies.
     pub fn decision(&self) -> Option<bool> {
-        match self.0.quorum.decision() {
+        match self.plan.quorum.decision() {
             Decision::Undecided => None,
             Decision::Satisfied => Some(true),
             Decision::Impossible => Some(false),

@@ -1,4 +1,14 @@
-//! The replicas whose copies of a key a new leader must see (L2, L5).
+//! The *witnesses* of a key: the replicas whose copies a new leader must see before it serves the key (L2, L5).
+//!
+//! Normally any majority will do. But while a partition moves, its new replicas (*receivers*) copy it from other nodes
+//! (*sources*), and a majority alone could miss a version:
+//!
+//! 1. An old leader leaves an unfinished write on n1 only.
+//! 2. A new leader reads the key from a majority without n1, and passes over that version.
+//! 3. A receiver copies the version from n1. Now a majority may have it, and a read could return it.
+//!
+//! So during the copy the leader also needs a majority of the new replicas, and a receiver counts only once its sources
+//! have replied too.
 
 use rondo_ring::topology::{Handover, Placement};
 use rondo_ring::{NodeId, PartitionId, Phase, Replication, View};
@@ -7,67 +17,88 @@ use crate::consistency_level::{ConsistencyLevel, LevelUse};
 use crate::plan::{Plan, Purpose, Scope};
 use crate::quorum::{Decision, Quorum};
 
-/// The replicas to ask, and who of them copies from whom.
+/// The replicas that the leader asks, and which of them copy from which.
 #[derive(Debug)]
 pub(super) struct Witnesses {
-    /// Has no votes.
+    /// The replicas to ask. No votes are counted in this plan.
     pub(super) plan: Plan,
-    handovers: Vec<Handover>,
+    copies: Vec<Handover>,
 }
 
 impl Witnesses {
+    /// The witnesses for a request with this plan.
     pub(super) fn of(request: &Plan) -> Self {
         let Scope { view, token, n, .. } = &request.scope;
         let placement = view.placement(*token, *n);
-        let purpose = if placement.phase == Phase::Filling { Purpose::Write } else { Purpose::Read };
-        let handovers = handovers(view, view.partition_of(*token), &placement);
-        Self { plan: request.anew(purpose(ConsistencyLevel::Quorum)), handovers }
+
+        // A plan for a write includes the new replicas.
+        let purpose = if placement.phase == Phase::Filling {
+            Purpose::Write(ConsistencyLevel::Quorum)
+        } else {
+            Purpose::Read(ConsistencyLevel::Quorum)
+        };
+
+        let copies = copies_under_way(view, view.partition_of(*token), &placement);
+        Self { plan: request.anew(purpose), copies }
     }
 
-    /// Whether these answers show every version that a majority has, or may get by copies.
-    pub(super) fn decision(&self, answers: &Quorum) -> Decision {
+    /// Whether these replies show every version that a majority has, or may get by copying.
+    pub(super) fn decision(&self, replies: &Quorum) -> Decision {
         let mut votes = self.plan.quorum.clone();
+
         for replica in self.plan.write_set() {
-            let origins = origins(&self.handovers, replica.node);
-            if origins.iter().any(|&node| answers.has_failed(node)) {
+            let nodes = replica_and_sources(&self.copies, replica.node);
+            if nodes.iter().any(|&node| replies.has_failed(node)) {
                 votes.fail(replica.node);
-            } else if !origins.iter().any(|&node| answers.is_asked(node)) {
+            } else if !nodes.iter().any(|&node| replies.is_asked(node)) {
                 votes.ack(replica.node);
             }
         }
+
         votes.decision()
     }
 }
 
-/// Whether the replicas that `vote` suffice to elect a leader, and to let it serve any key of the partition.
+/// Whether the replicas for which `vote` is true are enough to elect a leader, and to let it serve any key of the
+/// partition.
 pub fn can_have_leader(view: &View, partition: PartitionId, n: Replication, vote: impl Fn(NodeId) -> bool) -> bool {
     let placement = view.placement_of(partition, n);
-    let handovers = handovers(view, partition, &placement);
-    Quorum::of(view.topology(), &placement, (LevelUse::Write, ConsistencyLevel::Quorum), "")
-        .is_met_by(|replica| origins(&handovers, replica).into_iter().all(&vote))
+    let copies = copies_under_way(view, partition, &placement);
+
+    // A majority does not depend on the client's site.
+    let any_site = "";
+    let majority = Quorum::of(view.topology(), &placement, (LevelUse::Write, ConsistencyLevel::Quorum), any_site);
+    majority.is_met_by(|replica| replica_and_sources(&copies, replica).into_iter().all(&vote))
 }
 
-/// The copies that are under way.
-fn handovers(view: &View, partition: PartitionId, placement: &Placement<'_>) -> Vec<Handover> {
+/// The copies of the partition that are under way, as far as they concern the buckets with this placement.
+fn copies_under_way(view: &View, partition: PartitionId, placement: &Placement<'_>) -> Vec<Handover> {
     if placement.phase != Phase::Filling {
         return Vec::new();
     }
-    // A source for buckets with another N sends the rows of this one too.
-    let mut handovers = view.topology().handovers(partition);
-    handovers
-        .retain(|handover| placement.may_fill_old_replicas() || !placement.read_set().contains(&handover.receiver));
-    handovers.iter_mut().for_each(|handover| handover.sources.retain(|source| placement.takes_writes(*source)));
-    handovers
+
+    // Begin with the copies for every N: a source for buckets with another N sends the rows of this bucket too.
+    let mut copies = view.topology().handovers(partition);
+    if !placement.may_fill_old_replicas() {
+        copies.retain(|copy| !placement.read_set().contains(&copy.receiver));
+    }
+
+    for copy in &mut copies {
+        copy.sources.retain(|source| placement.takes_writes(*source));
+    }
+    copies
 }
 
-/// A replica, its sources, and theirs.
-fn origins(handovers: &[Handover], replica: NodeId) -> Vec<NodeId> {
-    let mut origins = vec![replica];
+/// A replica, the nodes from which it copies, the nodes from which those copy, and so on.
+fn replica_and_sources(copies: &[Handover], replica: NodeId) -> Vec<NodeId> {
+    let mut nodes = vec![replica];
     loop {
-        let copies = handovers.iter().filter(|handover| origins.contains(&handover.receiver));
-        match copies.flat_map(|handover| &handover.sources).find(|source| !origins.contains(source)) {
-            Some(&source) => origins.push(source),
-            None => return origins,
+        let incoming = copies.iter().filter(|copy| nodes.contains(&copy.receiver));
+        let new_source = incoming.flat_map(|copy| &copy.sources).find(|source| !nodes.contains(source));
+
+        match new_source {
+            Some(&source) => nodes.push(source),
+            None => return nodes,
         }
     }
 }

@@ -1,0 +1,181 @@
+//! The leader has a majority of the replicas accept the version that its store has returned (phase 2 of Paxos).
+//!
+//! Even a request that has changed nothing, such as a write whose condition has failed, needs a majority, because
+//! another node may have taken over (L1). But its value need not travel again. The replicas are only asked to *confirm*
+//! that they have the version, and a replica that lacks it is sent the value afterwards.
+
+use bytes::Bytes;
+use rondo_ring::view::NodeList;
+use rondo_ring::{ClusterVersion, NodeId};
+use rondo_storage::engine::Durability;
+use rondo_storage::store::{Proposed, RegisterOutcome};
+use rondo_storage::versions::Round;
+use rondo_storage::versions::intent::IntentAnswer;
+
+use super::{Leading, Register, RegisterActions, RegisterMessage, RegisterPhase};
+use crate::Now;
+use crate::message::{Refusal, ReplicaError, ReplicaReply, ReplicaValue};
+use crate::quorum::Decision;
+
+impl Register {
+    /// Handles the store's result. Unless a majority already has the version, it goes to all replicas.
+    pub(super) fn on_proposed(&mut self, proposed: Proposed, now: Now, actions: &mut RegisterActions) {
+        let RegisterPhase::Leading(Leading::Proposing { durable }) = self.phase else { return };
+        self.full_replicas.clear();
+        self.tried_in = self.tried_in.max(proposed.round);
+
+        if proposed.is_decided {
+            let acks = self.plan.quorum.required();
+            return self.conclude(&proposed, acks, now, actions);
+        }
+
+        let Some(object) = proposed.object.clone() else { return self.fail(now, actions) };
+        self.note_own_attempt(&proposed.outcome);
+
+        let mut quorum = self.empty_quorum();
+        let confirmation = self.confirm_message(&proposed);
+        let confirming = if confirmation.is_some() { self.plan.reachable_in_write_set() } else { NodeList::new() };
+
+        for to in self.plan.reachable_in_write_set() {
+            quorum.ask(to);
+            let message = match &confirmation {
+                Some(confirmation) => confirmation.clone(),
+                None => self.accept_message(&object, proposed.round),
+            };
+            self.send(to, message, actions);
+        }
+        for replica in self.plan.down_in_write_set() {
+            quorum.fail(replica);
+        }
+
+        match durable {
+            Some(true) => quorum.ack(self.plan.this),
+            Some(false) => quorum.fail(self.plan.this),
+            None => quorum.ask(self.plan.this),
+        }
+
+        // The step number stays the same, because the `Durable` event of the proposal may still be to come.
+        let may_use_reserve = self.may_use_reserve();
+        let accepting = Leading::Accepting { proposed: Box::new(proposed), quorum, confirming, may_use_reserve };
+        self.phase = RegisterPhase::Leading(accepting);
+        self.count_votes(now, actions);
+    }
+
+    /// If the store has carried out the request, notes that the write may take effect from now on (L4).
+    fn note_own_attempt(&mut self, outcome: &RegisterOutcome) {
+        let counter_before = match outcome {
+            RegisterOutcome::Written { dot, .. } | RegisterOutcome::Replayed { dot, .. } => {
+                dot.counter.saturating_sub(1)
+            }
+            RegisterOutcome::Intent(IntentAnswer::Laid(_) | IntentAnswer::LaidInDoubt(_) | IntentAnswer::Removed) => {
+                self.request.reached
+            }
+            _ => return,
+        };
+
+        self.note_attempt(counter_before);
+        self.has_proposed = true;
+    }
+
+    fn accept_message(&self, object: &Bytes, round: Round) -> RegisterMessage {
+        RegisterMessage::Accept {
+            key: self.request.key.clone(),
+            n: self.request.n,
+            round,
+            object: object.clone(),
+            durability: self.durability(),
+        }
+    }
+
+    /// The message that asks a replica only to confirm the version, or `None` if the value must be sent.
+    fn confirm_message(&self, proposed: &Proposed) -> Option<RegisterMessage> {
+        // `kept` is set if the request has changed nothing, and the replicas most likely have the version.
+        let dot = proposed.kept?;
+        if self.plan.scope.view.cluster_version() < ClusterVersion::CONFIRMATIONS {
+            return None;
+        }
+
+        // A key is settled for the sake of the replicas that lack its version.
+        if self.is_settling() {
+            return None;
+        }
+
+        let key = self.request.key.clone();
+        Some(RegisterMessage::Confirm { key, n: self.request.n, dot, durability: self.durability() })
+    }
+
+    fn durability(&self) -> Durability {
+        match self.request.operation.change() {
+            Some(change) => change.durability,
+            None => Durability::Fsync,
+        }
+    }
+
+    /// Counts the leader's own vote, once its disk has stored the version or has failed to.
+    pub(super) fn on_own_vote(&mut self, is_durable: bool, now: Now, actions: &mut RegisterActions) {
+        let RegisterPhase::Leading(Leading::Accepting { quorum, .. }) = &mut self.phase else { return };
+        if is_durable {
+            quorum.ack(self.plan.this);
+        } else {
+            quorum.fail(self.plan.this);
+        }
+
+        self.count_votes(now, actions);
+    }
+
+    pub(super) fn on_accept_reply(
+        &mut self,
+        from: NodeId,
+        result: &Result<ReplicaReply, ReplicaError>,
+        now: Now,
+        actions: &mut RegisterActions,
+    ) {
+        let RegisterPhase::Leading(Leading::Accepting { proposed, quorum, confirming, may_use_reserve }) =
+            &mut self.phase
+        else {
+            return;
+        };
+
+        match result {
+            Ok(ReplicaReply::Merged | ReplicaReply::MergedConcurrent(_)) => quorum.ack(from),
+            // The replica cannot confirm a version that it lacks, so it is sent the value after all.
+            Ok(ReplicaReply::Value(ReplicaValue::Missing)) if confirming.contains(&from) => {
+                confirming.retain(|replica| *replica != from);
+                let object = proposed.object.clone().unwrap_or_default();
+                let round = proposed.round;
+                return self.send(from, self.accept_message(&object, round), actions);
+            }
+            Ok(ReplicaReply::Refused(Refusal::LowDisk)) => {
+                quorum.fail(from);
+                self.full_replicas.push(from);
+                if *may_use_reserve {
+                    self.wake_when_late(now, actions);
+                }
+            }
+            _ => quorum.fail(from),
+        }
+
+        self.note_higher_round(result);
+        self.count_votes(now, actions);
+    }
+
+    fn count_votes(&mut self, now: Now, actions: &mut RegisterActions) {
+        let RegisterPhase::Leading(Leading::Accepting { proposed, quorum, .. }) = &self.phase else { return };
+
+        match quorum.decision() {
+            Decision::Undecided => {}
+            Decision::Satisfied => {
+                let proposed = proposed.clone();
+                let acks = quorum.acked();
+                self.conclude(&proposed, acks, now, actions);
+            }
+            Decision::Impossible if self.lacks_only_space() => self.use_reserve_or_fail(now, actions),
+            // Too many replicas have refused or failed. If another node has taken over, this node may take the lead
+            // back.
+            Decision::Impossible => {
+                self.outvoted_by = self.outvoted_by.max(proposed.round);
+                self.take_over(now, actions);
+            }
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! A leader reads a key from a majority before its first request on that key in a round (L2).
+//!
+//! An earlier leader may have left a write that this node lacks, or that only a minority has. So the store refuses the
+//! first proposal on a key, and the leader *consults* the other replicas. It then proposes again, and tells the store
+//! the greatest version that they hold and whether all copies were the same.
+
+use rondo_ring::NodeId;
+use rondo_storage::store::{Consulted, Operation};
+use rondo_storage::versions::{Object, Round};
+
+use super::witnesses::Witnesses;
+use super::{Leading, Register, RegisterActions, RegisterMessage, RegisterPhase};
+use crate::Now;
+use crate::message::{ReplicaError, ReplicaReply, ReplicaValue};
+use crate::quorum::{Decision, Quorum};
+
+/// The extra pauses before the leader consults again, if a node has failed from which the partition is being copied.
+const PAUSES_FOR_A_SOURCE: u32 = 9;
+
+/// What the replicas have reported of the key so far.
+#[derive(Debug)]
+pub(super) struct Consultation {
+    witnesses: Box<Witnesses>,
+    /// Which replicas were asked, have replied or have failed.
+    pub(super) quorum: Quorum,
+    /// The leader's round.
+    pub(super) round: Round,
+    /// The digest of the leader's own copy, if it has one.
+    own_digest: Option<u64>,
+    /// The greatest of the versions that the replicas have sent.
+    greatest: Option<Object>,
+    /// Whether all replicas that have replied hold the same as the leader.
+    all_agree: bool,
+    /// Whether every replica has had enough time to reply.
+    is_late: bool,
+}
+
+impl Consultation {
+    fn note_reply(&mut self, from: NodeId, result: Result<ReplicaReply, ReplicaError>) {
+        let digest = match result {
+            Ok(ReplicaReply::Value(ReplicaValue::Missing)) => None,
+            Ok(ReplicaReply::Value(ReplicaValue::Digest(digest))) => Some(digest),
+            Ok(ReplicaReply::Value(ReplicaValue::Object(envelope))) => {
+                let Ok(object) = Object::decode(&envelope) else { return self.quorum.fail(from) };
+                match &mut self.greatest {
+                    Some(greatest) => greatest.merge(object),
+                    None => self.greatest = Some(object),
+                }
+                Object::digest(&envelope)
+            }
+            _ => return self.quorum.fail(from),
+        };
+
+        self.quorum.ack(from);
+        self.all_agree &= digest == self.own_digest;
+    }
+
+    /// The result, in the form in which the store takes it.
+    fn to_consulted(&self) -> Consulted {
+        Consulted {
+            round: self.round,
+            greatest: self.greatest.as_ref().map(Object::encode),
+            agree_with: if self.all_agree { Some(self.own_digest) } else { None },
+        }
+    }
+}
+
+impl Register {
+    /// Asks the other replicas what they hold of the key.
+    pub(super) fn consult(&mut self, round: Round, own_digest: Option<u64>, now: Now, actions: &mut RegisterActions) {
+        self.tried_in = self.tried_in.max(round);
+
+        let witnesses = Box::new(Witnesses::of(&self.plan));
+        let mut quorum = witnesses.plan.quorum.clone();
+        quorum.ack(self.plan.this);
+
+        // The messages need the new step number. The real phase is set below, once they are sent.
+        self.enter(RegisterPhase::Pausing);
+        for to in witnesses.plan.reachable_in_write_set() {
+            quorum.ask(to);
+            let key = self.request.key.clone();
+            self.send(to, RegisterMessage::Consult { key, n: self.request.n, round, digest: own_digest }, actions);
+        }
+        for replica in witnesses.plan.down_in_write_set() {
+            quorum.fail(replica);
+        }
+
+        let consultation =
+            Consultation { witnesses, quorum, round, own_digest, greatest: None, all_agree: true, is_late: false };
+        self.phase = RegisterPhase::Leading(Leading::Consulting(consultation));
+
+        if self.is_settling() {
+            self.wake_at(now + self.timers.hedge_after(), actions);
+        }
+        self.check_consultation(now, actions);
+    }
+
+    /// Whether the purpose of the request is to give all replicas the same version, and not just a majority.
+    pub(super) fn is_settling(&self) -> bool {
+        matches!(self.request.operation, Operation::Settle)
+    }
+
+    pub(super) fn on_consult_reply(
+        &mut self,
+        from: NodeId,
+        result: Result<ReplicaReply, ReplicaError>,
+        now: Now,
+        actions: &mut RegisterActions,
+    ) {
+        self.note_higher_round(&result);
+
+        let RegisterPhase::Leading(Leading::Consulting(consultation)) = &mut self.phase else { return };
+        consultation.note_reply(from, result);
+        self.check_consultation(now, actions);
+    }
+
+    pub(super) fn on_late_consultation(&mut self, now: Now, actions: &mut RegisterActions) {
+        let RegisterPhase::Leading(Leading::Consulting(consultation)) = &mut self.phase else { return };
+        consultation.is_late = true;
+        self.check_consultation(now, actions);
+    }
+
+    /// Proposes again if enough replicas have replied, and gives up on the consultation if too many have failed.
+    fn check_consultation(&mut self, now: Now, actions: &mut RegisterActions) {
+        let RegisterPhase::Leading(Leading::Consulting(consultation)) = &self.phase else { return };
+
+        match consultation.witnesses.decision(&consultation.quorum) {
+            Decision::Undecided => {}
+            Decision::Satisfied if self.waits_for_all_copies(consultation) => {}
+            Decision::Satisfied => self.propose(Some(consultation.to_consulted()), actions),
+            Decision::Impossible => {
+                // If the replicas themselves could make a majority, the node that has failed is the source of a copy
+                // (L5). Another round would not help, but the voters soon take the move back.
+                let lacks_only_a_source = consultation.quorum.decision() != Decision::Impossible;
+                if lacks_only_a_source && self.outvoted_by <= consultation.round {
+                    return self.pause(now, PAUSES_FOR_A_SOURCE, actions);
+                }
+
+                self.outvoted_by = self.outvoted_by.max(consultation.round);
+                self.take_over(now, actions);
+            }
+        }
+    }
+
+    /// A request that settles the key is meant for every replica, so it waits for all of them until they are late.
+    fn waits_for_all_copies(&self, consultation: &Consultation) -> bool {
+        if !self.is_settling() || consultation.is_late {
+            return false;
+        }
+        self.plan.read_set.iter().any(|replica| consultation.quorum.is_asked(replica.node))
+    }
+}

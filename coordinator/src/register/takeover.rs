@@ -1,0 +1,90 @@
+//! What a request does when this node is to lead its key, but holds no round that a majority follows.
+//!
+//! The request either asks the driver for an [`Election`](super::Election), or leaves the lead to another replica. All
+//! nodes put a key's replicas in the same order, and prefer the first one as leader. The later replicas hold back, so
+//! that two replicas do not keep deposing each other.
+
+use std::sync::Arc;
+
+use rondo_ring::View;
+use rondo_simulation::mutant;
+
+use super::{Leading, Register, RegisterAction, RegisterActions, RegisterPhase, majority_plan};
+use crate::Now;
+use crate::answer::Failure;
+
+impl Register {
+    /// Starts an election for this node, unless the request should wait or fail instead.
+    pub(super) fn take_over(&mut self, now: Now, actions: &mut RegisterActions) {
+        let rank = self.plan.leaders().iter().position(|node| *node == self.plan.this).unwrap_or_default();
+        let is_later_replica = rank > 0;
+
+        // If another node leads, the first replica takes over at once. A later replica first pauses, once for each new
+        // round, because the request may find that leader afterwards.
+        let yields = is_later_replica && self.outvoted_by > self.yielded_to;
+        if self.has_moved || yields {
+            self.yielded_to = self.outvoted_by;
+            return self.pause(now, rank as u32, actions);
+        }
+
+        // A later replica takes over only once for a forwarded request. Otherwise one old request would depose the
+        // first replica again and again. After this failure, the sender can try the first replica again.
+        let has_had_its_turn = is_later_replica && self.has_taken_over && !self.is_from_client();
+        let never_gives_up = mutant("takes over again and again");
+        if has_had_its_turn && !never_gives_up {
+            return self.fail(now, actions);
+        }
+
+        self.enter(RegisterPhase::Leading(Leading::Electing));
+        self.ask_for_election(actions);
+        self.watch_own_disk(now, actions);
+    }
+
+    pub(super) fn ask_for_election(&self, actions: &mut RegisterActions) {
+        actions.push(RegisterAction::Elect { step: self.step, above: self.outvoted_by, failed_in: self.tried_in });
+    }
+
+    /// Asks for a wake-up that checks whether this node's disk has stalled during the election.
+    fn watch_own_disk(&self, now: Now, actions: &mut RegisterActions) {
+        if mutant("awaits its own promise") {
+            return;
+        }
+
+        if let Some(delay) = self.plan.scope.view.failover_delay() {
+            self.wake_at(now + delay, actions);
+        }
+    }
+
+    /// An election waits for this node's own promise. So if this node's disk hangs, another replica must lead (C21).
+    pub(super) fn on_slow_election(&mut self, view: &View, now: Now, actions: &mut RegisterActions) {
+        if self.plan.steps_down(view) {
+            self.pause(now, 0, actions);
+        } else {
+            self.watch_own_disk(now, actions);
+        }
+    }
+
+    pub(super) fn on_elected(
+        &mut self,
+        result: Result<(), Failure>,
+        view: &Arc<View>,
+        now: Now,
+        actions: &mut RegisterActions,
+    ) {
+        match result {
+            Ok(()) => {
+                self.has_taken_over = true;
+                self.plan = majority_plan(&self.request, view);
+                if self.plan.owns() { self.propose(None, actions) } else { self.pause(now, 0, actions) }
+            }
+            Err(Failure::Moved(_)) => {
+                self.has_moved = true;
+                self.pause(now, 0, actions);
+            }
+            Err(_) => {
+                self.plan = majority_plan(&self.request, view);
+                if self.may_retry() { self.retry(now, actions) } else { self.fail(now, actions) }
+            }
+        }
+    }
+}
