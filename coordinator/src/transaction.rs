@@ -1,43 +1,56 @@
 //! Transactions: several registers change together, or not at all (docs/decisions/0099-transactions.md).
 //!
-//! The protocol is Percolator's (Peng and Dabek, OSDI 2010) without timestamps. Each write lays an
-//! [intent](rondo_storage::versions::intent) on its key, which locks it. The intent on the lowest key is the *primary*, and records
-//! the decision. The others are *secondaries*. The client's node coordinates, and stores nothing. [`Transaction`] is its part, and
-//! each step is a request on a register:
+//! A transaction is a list of *lines*, each with one operation on one key: a write, a *check* of a condition, or a
+//! read. The protocol is Percolator's (Peng and Dabek, OSDI 2010) without timestamps. Each write *lays* an
+//! [intent](rondo_storage::versions::intent) on its key, which holds the new version and locks the key. The intent on
+//! the lowest key is the *primary*, and records whether the transaction has committed. The others are *secondaries*.
 //!
-//! 1. Prepare the primary, and then all secondaries concurrently (`preparing.rs`).
+//! The node that the client has asked coordinates, and stores nothing. [`Transaction`] is its state machine. It returns
+//! [`Call`]s, which the driver in `node/server` carries out as requests on single registers:
+//!
+//! 1. Prepare the primary, and then all secondaries concurrently. To *prepare* a line is to evaluate it and lay its
+//!    intent (`preparing.rs`).
 //! 2. Validate the checks by reading their keys (`reading.rs`).
-//! 3. Commit the primary, which lists the secondaries in it. Now the transaction has happened (`ending.rs`).
-//! 4. Apply the secondaries, answer, and release the primary.
+//! 3. Commit the primary, which from then on lists the secondaries. Now the transaction has happened (`ending.rs`).
+//! 4. Apply the secondaries, answer the client, and release the primary.
 //!
-//! Any request that meets an intent can complete or abort its transaction (`resolution.rs`). Clocks decide only when to abort.
+//! One pass through these steps is an *attempt*. If an attempt is aborted, the coordinator can begin another one. Any
+//! request that meets an intent can complete or abort its transaction (`resolution.rs`). Clocks decide only when to
+//! abort.
 //!
-//! - **N1** A write or a prepare that meets an intent is refused as `Locked`, resolves it, and tries again. A repeated prepare of the
-//!   same attempt gets its own intent back.
-//! - **N2** The primary is acknowledged before other intents are sent. An intent's id has the counter of the version that laid it.
-//!   So a primary that is gone never returns.
-//! - **N3** Commit and abort act only on an undecided primary with that id.
-//! - **N4** An intent is applied if its primary is committed and lists it. It is removed if the primary is gone, or does not list it.
+//! # Invariants
+//!
+//! - **N1** A write or a prepare that meets an intent is refused as `Locked`, resolves the intent, and tries again. If
+//!   a prepare is retried within the same attempt, it gets its own intent back.
+//! - **N2** The primary is acknowledged before other intents are sent. An intent's id includes the counter of the
+//!   version that laid it. So a primary that is gone never returns.
+//! - **N3** Commit and abort act only on an undecided primary with the id that they name.
+//! - **N4** An intent is applied if its primary is committed and lists it. It is removed if the primary is gone, or
+//!   does not list it.
 //! - **N5** The client is answered, and the primary is released, only when all listed intents are applied.
-//! - **N6** A read that meets a new version in a secondary asks the primary. If that is undecided, the old value is the answer.
-//!   Otherwise it resolves the intent and reads again. It waits for a coordinator only under N12, or if the value has expired.
-//! - **N7** A transaction waits for a key only while it holds no higher key. So waits form no circle.
-//! - **N8** Commit and apply leave receipts, and a prepare does not. A receipt on any key stops a retry. An attempt commits, or is
-//!   refused, only if a written key has no receipt and cannot have forgotten it (`retries.rs`). An attempt begins again only if it
-//!   is certain that it has not committed.
-//! - **N9** An answer without a commit counts only if the coordinator's own abort still finds the primary. Otherwise another attempt
-//!   of the request may have caused a refusal, and locked keys may have changed.
-//! - **N10** Checks and reads lock nothing at first. Their keys must appear the same in two successive reads, of which the second
-//!   follows the intents. Keys that keep changing are locked in the next attempt, and all keys in the last one. Readers share those locks.
-//! - **N11** A refusal names the first line that does not hold. Earlier lines without an intent are judged after the abort (`refusing.rs`).
-//! - **N12** A transaction with unlocked checks takes effect when it validates them, which is before its commit. So reads wait for
-//!   its intents. A read may ignore an intent that was laid after it began, so it waits for one transaction at most.
-//! - **N13** A transaction with many keys would never find them all free. So a reader that needs locks, and a writer that has met
-//!   several locked keys, have precedence: they abort an undecided transaction of a lower rank that holds one of their secondaries.
-//!   One that was aborted before ranks higher, and otherwise the one with more keys. No two ranks are equal, so two transactions
-//!   never abort each other.
-//! - **N14** A leader keeps a free key for a request that was overtaken or aborted. It tells other transactions that the key is
-//!   locked (`storage/src/store/register/waiters.rs`).
+//! - **N6** A read that meets a new version in a secondary asks the primary. If the primary is undecided, the read
+//!   returns the old value. Otherwise it resolves the intent and reads again. It waits for a coordinator only under
+//!   N12, or if the value has expired.
+//! - **N7** A transaction waits for a key only while it holds no higher key. So transactions cannot deadlock.
+//! - **N8** Commit and apply leave receipts, and a prepare does not. A receipt on any key stops a retry. An attempt
+//!   commits, or is refused, only if some written key has no receipt and cannot have forgotten one (`retries.rs`). A
+//!   new attempt begins only if the last one has certainly not committed.
+//! - **N9** An answer without a commit counts only if the coordinator's own abort still finds the primary. Otherwise
+//!   another attempt of the same request may have caused a refusal, and locked keys may have changed.
+//! - **N10** Checks and reads lock nothing at first. Their keys must appear the same in two successive reads, the
+//!   second of which comes after the intents are laid. Keys that keep changing are locked in the next attempt, and all
+//!   keys are locked in the last attempt. Readers share those locks.
+//! - **N11** A refusal names the first line whose condition fails. Earlier lines without an intent are evaluated after
+//!   the abort (`refusing.rs`).
+//! - **N12** A transaction with unlocked checks takes effect when it validates them, which is before its commit. So
+//!   reads wait for its intents. A read may ignore an intent that was laid after the read began, so it waits for one
+//!   transaction at most.
+//! - **N13** A transaction with many keys would never find them all free. So a reader that needs locks, and a writer
+//!   that has met several locked keys, have *precedence*: they abort an undecided transaction of a lower *rank* that
+//!   holds one of their secondaries. A transaction that was aborted before ranks higher, and otherwise the one with
+//!   more keys. No two ranks are equal, so two transactions never abort each other.
+//! - **N14** A leader reserves a free key for a request that was overtaken or aborted. It tells other transactions that
+//!   the key is locked (`storage/src/store/register/waiters.rs`).
 
 mod ending;
 mod preparing;
@@ -46,21 +59,17 @@ mod refusing;
 mod request;
 mod resolution;
 mod retries;
+mod step;
 
-use std::time::Duration;
-
-use rondo_ring::ClusterVersion;
 use rondo_simulation::reached;
 use rondo_storage::Key;
 use rondo_storage::store::{Change, Operation};
-use rondo_storage::versions::Generation;
-use rondo_storage::versions::intent::{Action, Intent, IntentId, Serial, Step};
+use rondo_storage::versions::intent::{Action, Intent, IntentId, Serial};
 
 use crate::Now;
 use crate::answer::{Failure, Outcome, WriteAnswer};
-use crate::register::RegisterAnswer;
-use reading::{Observation, Round};
-use refusing::Inquiry;
+use reading::{Observation, ReadPass};
+use refusing::RefusalInquiry;
 use retries::Committer;
 
 pub use reading::{READS_AT_ONCE, VALIDATIONS_MAX};
@@ -68,328 +77,297 @@ pub use request::{
     Cause, LINES_MAX, Line, READ_BYTES_MAX, TransactionAnswer, TransactionFailure, TransactionRequest, VALUE_BYTES_MAX,
 };
 pub use resolution::{Manner, Obstacle, Obstacles, Progress, Resolution, Waiter};
+pub use step::{Call, Moment, Reply, Terms, TransactionResult, TransactionStep};
 
-/// A request on a register that the driver carries out for a transaction.
-#[derive(Clone, Debug)]
-pub struct Call {
-    /// The key.
-    pub key: Key,
-    /// What to do.
-    pub operation: Operation,
-    /// The generation of the intent that the call is about. If that has ended, the intent is gone.
-    pub generation: Option<Generation>,
-    /// Whether the driver waits for other transactions. Otherwise it only resolves intents that are decided.
-    pub waits: bool,
-    /// True for a commit that may have been carried out before, and for a question about its outcome.
-    pub was_attempted: bool,
-    /// True for a read that leaves the intent of its key alone: that is the transaction's own, or what it wants to see.
-    pub is_held: bool,
-    /// If the transaction has precedence (N13): the number of its attempt, which is its rank.
-    pub precedence: Option<u64>,
-}
-
-impl Call {
-    fn new(key: &Key, operation: Operation) -> Self {
-        Self {
-            key: key.clone(),
-            operation,
-            generation: None,
-            waits: false,
-            was_attempted: false,
-            is_held: false,
-            precedence: None,
-        }
-    }
-
-    /// A plain read.
-    pub fn read(key: &Key) -> Self {
-        Self { waits: true, ..Self::new(key, Operation::Read) }
-    }
-
-    /// For `request`, see [`Step::request`].
-    fn step(id: &IntentId, request: u64, action: Action) -> Self {
-        let step = Step { serial: id.serial, request, action };
-        Self { generation: Some(id.serial.generation), ..Self::new(&id.key, Operation::Resolve(Box::new(step))) }
-    }
-}
-
-/// The result of a [`Call`].
-pub type Reply = Result<RegisterAnswer, Failure>;
-
-/// The end of a transaction, for its client.
-pub type TransactionResult = Result<TransactionAnswer, TransactionFailure>;
-
-/// What the driver does next, in this order.
-#[derive(Clone, Debug, Default)]
-pub struct TransactionStep {
-    /// The answer for the client. Exactly one turn has it. The calls that follow only tidy up.
-    pub answer: Option<TransactionResult>,
-    /// The time to wait before the calls.
-    pub pause: Duration,
-    /// The calls to make, in any order. Their replies go to [`Transaction::on_replies`]. If there are none, the work is done.
-    pub calls: Vec<Call>,
-}
-
-/// The present time.
-#[derive(Clone, Copy, Debug)]
-pub struct Moment {
-    /// By the monotonic clock.
-    pub now: Now,
-    /// In µs since 1970.
-    pub wall_us: u64,
-}
-
-/// What the driver knows of the circumstances of a transaction.
-#[derive(Clone, Copy, Debug)]
-pub struct Terms {
-    /// The cluster version when the transaction arrived.
-    pub cluster_version: ClusterVersion,
-    /// How many checked keys may be read concurrently, given their sizes. At least 1.
-    pub checks_at_once: usize,
-    /// How often an attempt reads its unlocked keys in the hope that they stand still, such as [`VALIDATIONS_MAX`].
-    pub validations_max: usize,
-    /// Whether this node knows the time. Otherwise it leaves checks of values with a TTL to their leaders.
-    pub knows_time: bool,
-}
+/// After more than this many restarts, a transaction locks all of its keys (N10).
+const OPTIMISTIC_RESTARTS_MAX: u32 = 1;
 
 /// The state machine of one transaction.
+///
+/// Here and in the submodules, a `usize` that stands for an entry is an index into `entries`.
 #[derive(Clone, Debug)]
 pub struct Transaction {
-    /// By bucket and key.
+    /// One for each line, sorted by bucket and key.
     entries: Vec<Entry>,
-    /// The entry with the primary of this attempt, if it locks any key.
+    /// The entry with the primary of this attempt, if the attempt locks any key.
     primary: usize,
     /// The write id of all lines.
-    id: u64,
-    /// Tells the intents of this attempt from all others. Its highest byte makes it the rank (N13).
+    write_id: u64,
+    /// A number that tells the intents of this attempt from all others. It is also the attempt's rank (N13), which its
+    /// highest byte mostly decides.
     attempt: u64,
-    kind: Kind,
+    kind: TransactionKind,
     terms: Terms,
     deadline: Now,
-    phase: Phase,
+    phase: TransactionPhase,
     /// The entries whose replies are awaited, in the order of the calls.
     asked: Vec<usize>,
     restarts: u32,
-    /// Whether another request has aborted one of its attempts.
+    /// Whether another request has aborted one of the attempts.
     was_aborted: bool,
-    /// How often this attempt has found a secondary locked.
+    /// How often this attempt has found the key of a secondary locked.
     conflicts: usize,
-    /// The entries that are to be locked if the present attempt fails, which tries without their locks.
-    deferred: Vec<usize>,
+    /// The entries whose locks the current attempt tries to do without. They are locked if it fails.
+    deferred_locks: Vec<usize>,
 }
 
-/// A line, and how far it has come.
+/// A line of the request, and how far it has come.
 #[derive(Clone, Debug)]
 struct Entry {
-    /// Its place in the request.
+    /// The number of the line in the request, from 0.
     line: usize,
     key: Key,
-    /// A write, an addition or a check. The line of a read is a check too.
+    /// A write, an addition or a check. A line that reads is a check without a condition.
     operation: Operation,
-    /// Whether it needs an intent. Otherwise it is validated by reading.
+    /// Whether the entry needs an intent. Otherwise it is validated by reading.
     locks: bool,
-    /// The intent of this attempt.
-    held: Option<Serial>,
-    /// Whether the key may have forgotten an earlier attempt when it took that intent.
+    /// The intent that this attempt has laid on the key.
+    intent: Option<Serial>,
+    /// Whether the key, when it took that intent, may have forgotten the receipt of an earlier attempt.
     is_in_doubt: bool,
-    /// The last read of an unlocked key.
+    /// What the last read of the key has seen.
     observation: Option<Observation>,
+    /// The result of the write, once it is applied.
     written: Option<WriteAnswer>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum TransactionKind {
+    /// All lines are reads.
     Reads,
+    /// All lines are checks.
     Checks,
+    /// At least one line changes its key.
     Writes,
 }
 
 /// What the calls under way are for.
 #[derive(Clone, Debug)]
-enum Phase {
-    Reading(Round),
+enum TransactionPhase {
+    /// Keys are read, for the client or to validate them.
+    Reading(ReadPass),
+    /// Intents are laid.
     Preparing,
-    /// A reader has found its primary locked, and looks who holds it.
+    /// A reader has found the key of its primary locked, and reads the key to see who holds it.
     Probing,
-    /// The intents above this entry are removed, to wait for it.
+    /// The intents on the keys above this entry are removed, so that the transaction may wait for the entry (N7).
     GivingWay(usize),
+    /// The primary is committed.
     Committing {
+        /// Whether an earlier call may have committed it already.
         was_attempted: bool,
     },
-    /// The primary has forgotten the outcome of the commit, so all written keys are asked.
+    /// The primary has forgotten the outcome of the commit, so all written keys are asked. If none of them knows, the
+    /// client gets this failure.
     Doubting(TransactionFailure),
+    /// The secondaries of a committed transaction are applied.
     Applying,
-    Aborting(Ending),
-    /// The intents of an attempt that has not committed are removed.
-    Removing(Sequel),
+    /// The primary is removed without a commit.
+    Aborting(AbortReason),
+    /// The secondaries of an attempt that has not committed are removed.
+    Removing(AfterRemoval),
     /// Other keys are asked whether a refusal is the true answer.
-    Inquiring(Inquiry),
+    Inquiring(RefusalInquiry),
     /// The results of a commit are collected from the receipts.
     Recalling(Committer),
+    /// The primary of a completed transaction is removed.
     Releasing,
 }
 
 /// Why an attempt ends without a commit.
 #[derive(Clone, Debug)]
-enum Ending {
-    /// This is the answer, if the primary is still there (N9).
+enum AbortReason {
+    /// The attempt has an answer that needs no commit. It counts if the primary is still there (N9).
     Answer(TransactionResult),
-    /// This line does not hold, if the primary is still there (N9).
+    /// A line was refused. The refusal counts if the primary is still there (N9).
     Refused(TransactionFailure),
     /// A key has the receipt of the request.
-    Repeated,
+    AlreadyCommitted,
     /// Unlocked keys have changed, or other transactions hold them.
     Invalidated,
     /// The client has been told of a failure.
     Failed,
 }
 
-/// What follows when the intents of an attempt are removed.
+/// What follows once the intents of an attempt are removed.
 #[derive(Clone, Debug)]
-enum Sequel {
+enum AfterRemoval {
     End,
-    Inquire(Inquiry),
+    Inquire(RefusalInquiry),
     BeginAgain,
     Recall(Committer),
 }
 
-/// After this many restarts, a transaction locks all of its keys (N10).
-const OPTIMISTIC_RESTARTS_MAX: u32 = 1;
-
 impl Transaction {
     /// Starts a request that has passed its [check](TransactionRequest::check). `random` must differ for each call.
     pub fn start(request: TransactionRequest, terms: Terms, random: u64, moment: Moment) -> (Self, TransactionStep) {
-        assert!(terms.checks_at_once > 0, "invariant: each turn makes progress");
-        let (kind, deadline) = (request.kind(), request.deadline);
-        let (id, entries) = request.into_entries(terms.cluster_version);
-        let (phase, asked, deferred) = (Phase::Preparing, Vec::new(), Vec::new());
-        let mut this = Self {
+        assert!(terms.checks_at_once > 0, "invariant: each step makes progress");
+
+        let kind = request.kind();
+        let deadline = request.deadline;
+        let (write_id, entries) = request.into_entries(terms.cluster_version);
+
+        let mut transaction = Self {
             entries,
             primary: 0,
-            id,
+            write_id,
             attempt: random,
             kind,
             terms,
             deadline,
-            phase,
-            asked,
+            phase: TransactionPhase::Preparing,
+            asked: Vec::new(),
             restarts: 0,
             was_aborted: false,
             conflicts: 0,
-            deferred,
+            deferred_locks: Vec::new(),
         };
-        let turn = this.begin(moment);
-        (this, turn)
+        let step = transaction.begin_attempt(moment);
+        (transaction, step)
     }
 
-    /// Handles the replies to the calls of the last turn, in their order.
+    /// Handles the replies to the calls of the last step, in their order.
     pub fn on_replies(&mut self, replies: Vec<Reply>, moment: Moment) -> TransactionStep {
         assert_eq!(replies.len(), self.asked.len(), "invariant: each call has one reply");
-        let mut replies = Vec::from_iter(std::mem::take(&mut self.asked).into_iter().zip(replies));
-        let mut only_reply = || replies.pop().expect("invariant: a step of the primary is one call").1;
-        match std::mem::replace(&mut self.phase, Phase::Releasing) {
-            Phase::Committing { was_attempted } => self.on_commit(only_reply(), was_attempted, moment),
-            Phase::Aborting(ending) => self.on_abort(only_reply(), ending, moment),
-            Phase::Probing => self.on_probed(only_reply(), moment),
-            Phase::Reading(round) => self.on_reads(replies, round, moment),
-            Phase::Preparing => self.on_prepared(replies, moment),
-            Phase::GivingWay(entry) => self.on_given_way(replies, entry),
-            Phase::Doubting(failure) => self.on_doubted(&replies, failure, moment),
-            Phase::Applying => self.on_applied(replies, moment.now),
-            Phase::Removing(sequel) => self.go_on(sequel, moment),
-            Phase::Inquiring(inquiry) => self.on_inquired(replies, inquiry),
-            Phase::Recalling(committer) => self.on_recalled(replies, committer),
-            Phase::Releasing => TransactionStep::default(),
+        let asked = std::mem::take(&mut self.asked);
+        let replies: Vec<(usize, Reply)> = asked.into_iter().zip(replies).collect();
+
+        // A handler that makes further calls sets the next phase.
+        let phase = std::mem::replace(&mut self.phase, TransactionPhase::Releasing);
+        match phase {
+            TransactionPhase::Reading(pass) => self.on_reads(replies, pass, moment),
+            TransactionPhase::Preparing => self.on_prepared(replies, moment),
+            TransactionPhase::Probing => self.on_probed(only_reply(replies), moment),
+            TransactionPhase::GivingWay(entry) => self.on_given_way(replies, entry),
+            TransactionPhase::Committing { was_attempted } => {
+                self.on_commit(only_reply(replies), was_attempted, moment)
+            }
+            TransactionPhase::Doubting(failure) => self.on_commit_receipts(&replies, failure, moment),
+            TransactionPhase::Applying => self.on_applied(replies, moment.now),
+            TransactionPhase::Aborting(reason) => self.on_abort(only_reply(replies), reason, moment),
+            TransactionPhase::Removing(next) => self.on_removed(next, moment),
+            TransactionPhase::Inquiring(inquiry) => self.on_inquired(replies, inquiry),
+            TransactionPhase::Recalling(committer) => self.on_recalled(replies, committer),
+            TransactionPhase::Releasing => TransactionStep::default(),
         }
     }
 
-    /// Begins an attempt.
-    fn begin(&mut self, moment: Moment) -> TransactionStep {
-        assert!(self.entries.iter().all(|entry| entry.held.is_none()), "invariant: an attempt begins without intents");
+    fn begin_attempt(&mut self, moment: Moment) -> TransactionStep {
+        assert!(
+            self.entries.iter().all(|entry| entry.intent.is_none()),
+            "invariant: an attempt begins without intents"
+        );
+
         if moment.now >= self.deadline {
             return TransactionStep::last(Err(TransactionFailure::not_applied(None, Cause::Contended)));
         }
-        if self.needs_first_round() { self.read_first_round(moment) } else { self.lock_keys(moment) }
+
+        if self.needs_first_pass() { self.read_first_pass(moment) } else { self.lock_keys(moment) }
     }
 
     fn begin_again(&mut self, moment: Moment) -> TransactionStep {
         reached("transactions begun again");
         self.attempt = self.attempt.wrapping_add(1);
         self.conflicts = 0;
-        self.restarts += u32::from(self.deferred.is_empty());
-        self.deferred.drain(..).for_each(|entry| self.entries[entry].locks = true);
-        if self.restarts > OPTIMISTIC_RESTARTS_MAX {
-            self.entries.iter_mut().for_each(|entry| entry.locks = true);
+
+        // An attempt that has tried to do without its locks does not count as a restart.
+        if self.deferred_locks.is_empty() {
+            self.restarts += 1;
         }
-        self.begin(moment)
+        for entry in self.deferred_locks.drain(..) {
+            self.entries[entry].locks = true;
+        }
+
+        if self.restarts > OPTIMISTIC_RESTARTS_MAX {
+            for entry in &mut self.entries {
+                entry.locks = true;
+            }
+        }
+
+        self.begin_attempt(moment)
     }
 
-    /// Notes that the client has disconnected. No commit is sent from now on: it could replace what that client writes next.
+    /// Notes that the client has disconnected. No commit is sent from now on, because it could replace what that client
+    /// writes next.
     pub fn abandon(&mut self, now: Now) {
         self.deadline = self.deadline.min(now);
     }
 
-    /// The name of the step that the last turn has begun, for logs.
+    /// The name of the current step, for logs.
     pub fn step(&self) -> &'static str {
         match self.phase {
-            Phase::Reading(..) | Phase::Probing => "read",
-            Phase::Preparing if !self.holds_primary() => "prepare the primary",
-            Phase::Preparing => "prepare the secondaries",
-            Phase::GivingWay(_) | Phase::Removing(_) => "drop",
-            Phase::Committing { .. } => "commit",
-            Phase::Applying => "finish",
-            Phase::Aborting(_) => "abort",
-            Phase::Inquiring(_) => "confirm the refusal",
-            Phase::Doubting(_) | Phase::Recalling(_) => "recall",
-            Phase::Releasing => "release",
+            TransactionPhase::Reading(..) | TransactionPhase::Probing => "read",
+            TransactionPhase::Preparing if !self.holds_primary() => "prepare the primary",
+            TransactionPhase::Preparing => "prepare the secondaries",
+            TransactionPhase::GivingWay(_) | TransactionPhase::Removing(_) => "drop",
+            TransactionPhase::Committing { .. } => "commit",
+            TransactionPhase::Applying => "finish",
+            TransactionPhase::Aborting(_) => "abort",
+            TransactionPhase::Inquiring(_) => "confirm the refusal",
+            TransactionPhase::Doubting(_) | TransactionPhase::Recalling(_) => "recall",
+            TransactionPhase::Releasing => "release",
         }
     }
 
-    /// The key of the primary, once the last turn has begun to apply the secondaries. The next transaction on their keys can
-    /// follow immediately, because a leader takes its requests in order.
+    /// While the secondaries are being applied: the key of the primary, which is the last one to be released. The next
+    /// transaction on the other keys can follow immediately, because a leader takes its requests in order.
     pub fn last_key(&self) -> Option<&Key> {
-        matches!(self.phase, Phase::Applying).then(|| &self.entries[self.primary].key)
+        match self.phase {
+            TransactionPhase::Applying => Some(&self.entries[self.primary].key),
+            _ => None,
+        }
     }
 
-    /// Whether [`on_replies`](Self::on_replies) will parse the values that the last turn reads.
+    /// Whether [`on_replies`](Self::on_replies) will parse the values that the current step reads.
     pub fn parses_values(&self) -> bool {
-        matches!(self.phase, Phase::Reading(_)) && self.asked.iter().any(|&at| self.entries[at].change().reads_json())
+        let is_reading = matches!(self.phase, TransactionPhase::Reading(_));
+        is_reading && self.asked.iter().any(|&entry| self.entries[entry].change().reads_json())
     }
 
-    /// How often the transaction has begun again, because a key that it read had changed or another node had aborted it.
+    /// How often the transaction has begun again, because a key that it read had changed or another node had aborted
+    /// it.
     pub fn restarts(&self) -> u32 {
         self.restarts
     }
 
-    /// A read of each locked key. After a call that has timed out, only these tell which intents the transaction has left.
+    /// A read of each key that this attempt locks. After a call has timed out, only these reads can tell which intents
+    /// the transaction has left behind.
     pub fn look_at_keys(&self) -> Vec<Call> {
         self.entries.iter().filter(|entry| entry.locks).map(|entry| Call::read(&entry.key)).collect()
     }
 
-    /// Whether the present attempt has laid this intent.
+    /// Whether the current attempt has laid this intent.
     pub fn has_laid(&self, intent: &Intent) -> bool {
         intent.attempt == self.attempt
     }
 
-    /// Makes a call for each of these entries.
-    fn ask(&mut self, phase: Phase, entries: Vec<usize>, call: impl Fn(&Self, usize) -> Call) -> TransactionStep {
-        let calls = entries.iter().map(|&entry| call(self, entry)).collect();
-        (self.phase, self.asked) = (phase, entries);
+    /// Enters a phase, and returns the step that makes one call for each of these entries.
+    fn call_each(
+        &mut self,
+        phase: TransactionPhase,
+        entries: Vec<usize>,
+        call_for: impl Fn(&Self, usize) -> Call,
+    ) -> TransactionStep {
+        let calls = entries.iter().map(|&entry| call_for(self, entry)).collect();
+        self.phase = phase;
+        self.asked = entries;
         TransactionStep { calls, ..TransactionStep::default() }
     }
 
-    /// Takes a step with the intent of each of these entries.
-    fn ask_for_step(&mut self, phase: Phase, entries: Vec<usize>, action: &Action) -> TransactionStep {
-        self.ask(phase, entries, |this, entry| Call::step(&this.id_of(entry), this.id, action.clone()))
+    /// Enters a phase, and returns the step that performs `action` on the intent of each of these entries.
+    fn act_on_intents(&mut self, phase: TransactionPhase, entries: Vec<usize>, action: &Action) -> TransactionStep {
+        self.call_each(phase, entries, |this, entry| {
+            Call::on_intent(&this.intent_id(entry), this.write_id, action.clone())
+        })
     }
 
-    fn id_of(&self, entry: usize) -> IntentId {
-        let Entry { key, held, .. } = &self.entries[entry];
-        IntentId { key: key.clone(), serial: held.expect("invariant: the entry has an intent") }
+    fn intent_id(&self, entry: usize) -> IntentId {
+        let Entry { key, intent, .. } = &self.entries[entry];
+        IntentId { key: key.clone(), serial: intent.expect("invariant: the entry has an intent") }
     }
 
     fn holds_primary(&self) -> bool {
-        self.entries[self.primary].held.is_some()
+        self.entries[self.primary].intent.is_some()
     }
 
     /// The entries that meet a condition.
@@ -397,28 +375,33 @@ impl Transaction {
         (0..self.entries.len()).filter(|&entry| condition(&self.entries[entry])).collect()
     }
 
-    /// The entries after this one that have an intent.
-    fn held_after(&self, entry: usize) -> Vec<usize> {
-        (entry + 1..self.entries.len()).filter(|&later| self.entries[later].held.is_some()).collect()
+    /// The entries with a higher key than this entry that have an intent.
+    fn intents_above(&self, entry: usize) -> Vec<usize> {
+        (entry + 1..self.entries.len()).filter(|&higher| self.entries[higher].intent.is_some()).collect()
     }
 
-    /// The failure of the transaction if the call for this entry has failed.
+    /// The failure of the transaction, given that the call for this entry has failed with this reply.
     fn failure(&self, entry: usize, reply: Reply, outcome: Outcome) -> TransactionFailure {
         let cause = match reply {
             Err(Failure::Locked(_)) => Cause::Contended,
             Err(failure) => Cause::Key(failure),
-            // No node answers like this.
+            // A successful reply of the wrong kind, which no node sends.
             Ok(_) => Cause::Key(Failure::Busy),
         };
-        let outcome = if cause == Cause::Key(Failure::OutcomeForgotten) { Outcome::Unknown } else { outcome };
+
+        // If the key has forgotten its receipts, an earlier attempt may have committed.
+        let is_forgotten = cause == Cause::Key(Failure::OutcomeForgotten);
+        let outcome = if is_forgotten { Outcome::Unknown } else { outcome };
+
         TransactionFailure { line: Some(self.entries[entry].line), cause, outcome }
     }
 
-    /// Brings one item of each entry into the order of the request's lines.
-    fn by_line<T>(&self, items: impl IntoIterator<Item = T>) -> Vec<T> {
-        let mut items = Vec::from_iter(self.entries.iter().map(|entry| entry.line).zip(items));
-        items.sort_by_key(|(line, _)| *line);
-        items.into_iter().map(|(_, item)| item).collect()
+    /// Takes one item for each entry, and sorts the items into the order of the request's lines.
+    fn in_line_order<T>(&self, items: impl IntoIterator<Item = T>) -> Vec<T> {
+        let lines = self.entries.iter().map(|entry| entry.line);
+        let mut numbered: Vec<(usize, T)> = lines.zip(items).collect();
+        numbered.sort_by_key(|(line, _)| *line);
+        numbered.into_iter().map(|(_, item)| item).collect()
     }
 }
 
@@ -432,15 +415,7 @@ impl Entry {
     }
 }
 
-impl TransactionStep {
-    /// The same turn, after this answer.
-    fn after(self, answer: TransactionResult) -> Self {
-        assert!(self.answer.is_none(), "invariant: a client gets one answer");
-        Self { answer: Some(answer), ..self }
-    }
-
-    /// The last turn.
-    fn last(answer: TransactionResult) -> Self {
-        Self::default().after(answer)
-    }
+fn only_reply(mut replies: Vec<(usize, Reply)>) -> Reply {
+    let (_, reply) = replies.pop().expect("invariant: a step of the primary is one call");
+    reply
 }

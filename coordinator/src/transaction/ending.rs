@@ -1,89 +1,146 @@
-//! Ends an attempt: by a commit and the steps that follow it, or by an abort.
+//! Ends one attempt of a transaction, by a commit or by an abort.
+//!
+//! Both act on the primary intent, which records the decision, and then follow up on the secondaries:
+//!
+//! - After a commit, the secondaries are applied. Then the client is answered, and the primary is removed (*released*).
+//! - An abort removes the primary, and then the secondaries. The [`AbortReason`] decides what follows: an answer,
+//!   further calls to find the answer, or another attempt.
 
 use std::time::Duration;
 
 use rondo_simulation::{mutant, reached};
-use rondo_storage::versions::intent::{Action, IntentAnswer};
+use rondo_storage::versions::intent::{Action, IntentAnswer, IntentId};
 
 use super::retries::Committer;
 use super::{
-    Call, Ending, Moment, Phase, Reply, Sequel, Transaction, TransactionAnswer, TransactionFailure, TransactionStep,
+    AbortReason, AfterRemoval, Call, Moment, Reply, Transaction, TransactionAnswer, TransactionFailure,
+    TransactionPhase, TransactionResult, TransactionStep,
 };
 use crate::Now;
 use crate::answer::{Failure, Outcome, WriteAnswer};
 use crate::register::RegisterAnswer;
 
-/// The pause before a step is repeated without which the outcome would be unknown.
+/// The pause before a commit or an apply is retried. Without the retry, the outcome would be unknown.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 impl Transaction {
-    pub(super) fn commit(&mut self, was_attempted: bool) -> TransactionStep {
+    /// Sends the first commit of this attempt.
+    pub(super) fn commit(&mut self) -> TransactionStep {
+        let call = self.commit_call();
+        self.send_commit(call)
+    }
+
+    /// Sends the commit again, after a call that may have carried it out.
+    fn retry_commit(&mut self) -> TransactionStep {
+        let call = Call { was_attempted: true, waits: true, ..self.commit_call() };
+        self.send_commit(call).with_pause(RETRY_PAUSE)
+    }
+
+    fn commit_call(&self) -> Call {
         assert!(self.is_known_to_be_new(), "invariant: a request commits once (N8)");
-        let is_held = self.entries.iter().all(|entry| entry.held.is_some() || !entry.writes());
-        assert!(is_held, "invariant: each write of a commit has its intent (N4)");
-        let secondaries = Vec::from_iter(self.held_after(self.primary).into_iter().map(|entry| self.id_of(entry)));
-        self.ask(Phase::Committing { was_attempted }, vec![self.primary], |this, primary| {
-            let commit = Call::step(&this.id_of(primary), this.id, Action::Commit(secondaries.clone()));
-            Call { was_attempted, waits: was_attempted, ..commit }
-        })
+        let is_prepared = self.entries.iter().all(|entry| entry.intent.is_some() || !entry.writes());
+        assert!(is_prepared, "invariant: each write of a commit has its intent (N4)");
+
+        let secondaries: Vec<IntentId> = self.secondaries().into_iter().map(|entry| self.intent_id(entry)).collect();
+        Call::on_intent(&self.intent_id(self.primary), self.write_id, Action::Commit(secondaries))
+    }
+
+    fn send_commit(&mut self, call: Call) -> TransactionStep {
+        self.phase = TransactionPhase::Committing { was_attempted: call.was_attempted };
+        self.asked = vec![self.primary];
+        TransactionStep { calls: vec![call], ..TransactionStep::default() }
+    }
+
+    /// The entries that have an intent, except the primary.
+    fn secondaries(&self) -> Vec<usize> {
+        self.intents_above(self.primary)
     }
 
     pub(super) fn on_commit(&mut self, reply: Reply, was_attempted: bool, moment: Moment) -> TransactionStep {
-        let may_have_committed = match &reply {
+        match &reply {
             Ok(RegisterAnswer::Written { .. }) => {
                 reached("transactions committed");
                 self.note_result(self.primary, reply);
-                return self.apply(self.held_after(self.primary));
+                self.apply(self.secondaries())
             }
-            Ok(RegisterAnswer::Intent(IntentAnswer::Gone)) => return self.on_lost_primary(moment),
-            // If it was this attempt, its secondaries are applied by now, and the removal does nothing.
+            Ok(RegisterAnswer::Intent(IntentAnswer::Gone)) => self.on_lost_primary(moment),
+            // Some attempt has committed and is complete. If it was this attempt, its secondaries are applied by now,
+            // and the removal does nothing.
             Ok(RegisterAnswer::Intent(IntentAnswer::Repeated)) => {
-                return self.remove_secondaries(Sequel::Recall(Committer::This), moment);
+                self.remove_secondaries(AfterRemoval::Recall(Committer::This), moment)
             }
             Err(Failure::OutcomeForgotten) => {
-                return self.doubt(self.failure(self.primary, reply, Outcome::Unknown), moment);
+                let failure = self.failure(self.primary, reply, Outcome::Unknown);
+                self.look_for_commit_receipts(failure, moment)
             }
             // Some attempt of the request has committed, and has yet to apply its secondaries.
-            Err(Failure::Locked(_)) | Ok(_) => true,
-            Err(failure) => was_attempted || failure.outcome() == Outcome::Unknown,
-        };
-        if !may_have_committed {
-            let failure = self.failure(self.primary, reply, Outcome::NotApplied);
-            return self.fail(failure);
+            Err(Failure::Locked(_)) | Ok(_) => self.on_uncertain_commit(reply, moment.now),
+            Err(failure) if was_attempted || failure.outcome() == Outcome::Unknown => {
+                self.on_uncertain_commit(reply, moment.now)
+            }
+            Err(_) => self.fail_at(self.primary, reply),
         }
-        if moment.now + RETRY_PAUSE >= self.deadline {
-            // Only the primary knows what becomes of the secondaries. A request that meets them asks it.
-            return TransactionStep::last(Err(self.failure(self.primary, reply, Outcome::Unknown)));
-        }
-        TransactionStep { pause: RETRY_PAUSE, ..self.commit(true) }
     }
 
+    /// Retries a commit that may have taken effect, for as long as there is time.
+    fn on_uncertain_commit(&mut self, reply: Reply, now: Now) -> TransactionStep {
+        if self.has_time_to_retry(now) {
+            return self.retry_commit();
+        }
+
+        // The secondaries stay, because only the primary knows what becomes of them. A request that meets one of them
+        // asks the primary.
+        let failure = self.failure(self.primary, reply, Outcome::Unknown);
+        TransactionStep::last(Err(failure))
+    }
+
+    fn has_time_to_retry(&self, now: Now) -> bool {
+        now + RETRY_PAUSE < self.deadline
+    }
+
+    /// Applies these secondaries of a committed transaction.
     fn apply(&mut self, secondaries: Vec<usize>) -> TransactionStep {
-        if secondaries.is_empty() || mutant("releases the primary early") {
-            let release = self.ask_for_step(Phase::Releasing, vec![self.primary], &Action::Remove);
-            return release.after(Ok(TransactionAnswer::Written(self.results())));
+        if secondaries.is_empty() {
+            return self.answer_and_release();
+        }
+        if mutant("releases the primary early") {
+            return self.answer_and_release();
         }
         if mutant("answers at the commit") {
             return TransactionStep::last(Ok(TransactionAnswer::Written(self.results())));
         }
-        self.ask_for_step(Phase::Applying, secondaries, &Action::Apply)
+
+        self.act_on_intents(TransactionPhase::Applying, secondaries, &Action::Apply)
+    }
+
+    fn answer_and_release(&mut self) -> TransactionStep {
+        let release = self.act_on_intents(TransactionPhase::Releasing, vec![self.primary], &Action::Remove);
+        release.with_answer(Ok(TransactionAnswer::Written(self.results())))
     }
 
     pub(super) fn on_applied(&mut self, replies: Vec<(usize, Reply)>, now: Now) -> TransactionStep {
-        let (failed, applied): (Vec<_>, Vec<_>) = replies.into_iter().partition(|(_, reply)| reply.is_err());
-        applied.into_iter().for_each(|(entry, reply)| self.note_result(entry, reply));
-        match failed.first() {
-            None => self.apply(Vec::new()),
-            // The transaction has happened. But a listing could lack a part of it, so it is no success yet (N5).
-            Some((entry, reply)) if now + RETRY_PAUSE >= self.deadline => {
-                TransactionStep::last(Err(self.failure(*entry, reply.clone(), Outcome::Unknown)))
-            }
-            Some(_) => {
-                TransactionStep { pause: RETRY_PAUSE, ..self.apply(failed.iter().map(|(entry, _)| *entry).collect()) }
+        let mut failed = Vec::new();
+        for (entry, reply) in replies {
+            if reply.is_ok() {
+                self.note_result(entry, reply);
+            } else {
+                failed.push((entry, reply));
             }
         }
+
+        let Some((first_failed, reply)) = failed.first() else { return self.answer_and_release() };
+
+        // The transaction has happened. But a listing could lack a part of it, so it is not a success yet (N5).
+        if !self.has_time_to_retry(now) {
+            let failure = self.failure(*first_failed, reply.clone(), Outcome::Unknown);
+            return TransactionStep::last(Err(failure));
+        }
+
+        let unapplied = failed.iter().map(|(entry, _)| *entry).collect();
+        self.apply(unapplied).with_pause(RETRY_PAUSE)
     }
 
+    /// Keeps the result of an entry's write for the client, if the reply has one.
     pub(super) fn note_result(&mut self, entry: usize, reply: Reply) {
         let entry = &mut self.entries[entry];
         if let Ok(RegisterAnswer::Written { write, sum }) = reply
@@ -95,70 +152,103 @@ impl Transaction {
 
     /// The result of each line, as far as it is known.
     pub(super) fn results(&self) -> Vec<Option<WriteAnswer>> {
-        self.by_line(self.entries.iter().map(|entry| entry.written.clone()))
+        self.in_line_order(self.entries.iter().map(|entry| entry.written.clone()))
     }
 
     /// Answers with a failure at once, and then removes the intents. No commit of this attempt may be under way.
     pub(super) fn fail(&mut self, failure: TransactionFailure) -> TransactionStep {
-        let turn = if self.holds_primary() { self.abort_primary(Ending::Failed) } else { TransactionStep::default() };
-        turn.after(Err(failure))
+        if !self.holds_primary() {
+            return TransactionStep::last(Err(failure));
+        }
+        self.abort_primary(AbortReason::Failed).with_answer(Err(failure))
+    }
+
+    /// [Fails](Self::fail) the transaction because the call for this entry has got this reply.
+    pub(super) fn fail_at(&mut self, entry: usize, reply: Reply) -> TransactionStep {
+        let failure = self.failure(entry, reply, Outcome::NotApplied);
+        self.fail(failure)
     }
 
     /// Ends an attempt that has sent no commit.
-    pub(super) fn abort(&mut self, ending: Ending, moment: Moment) -> TransactionStep {
-        if self.holds_primary() { self.abort_primary(ending) } else { self.conclude(ending, moment) }
+    pub(super) fn abort(&mut self, reason: AbortReason, moment: Moment) -> TransactionStep {
+        if self.holds_primary() { self.abort_primary(reason) } else { self.finish_abort(reason, moment) }
     }
 
-    fn abort_primary(&mut self, ending: Ending) -> TransactionStep {
-        self.ask_for_step(Phase::Aborting(ending), vec![self.primary], &Action::Abort)
+    fn abort_primary(&mut self, reason: AbortReason) -> TransactionStep {
+        self.act_on_intents(TransactionPhase::Aborting(reason), vec![self.primary], &Action::Abort)
     }
 
-    pub(super) fn on_abort(&mut self, reply: Reply, ending: Ending, moment: Moment) -> TransactionStep {
-        match (reply, ending) {
-            (_, Ending::Failed) => self.remove_secondaries(Sequel::End, moment),
-            (Ok(RegisterAnswer::Intent(IntentAnswer::Removed)), ending) => self.conclude(ending, moment),
-            (Ok(_), ending) if mutant("refuses without its primary") => self.conclude(ending, moment),
-            (Ok(_), _) => self.on_lost_primary(moment),
-            (failed, ending) => {
-                let outcome = if matches!(ending, Ending::Repeated) { Outcome::Unknown } else { Outcome::NotApplied };
-                let failure = self.failure(self.primary, failed, outcome);
-                self.remove_secondaries(Sequel::End, moment).after(Err(failure))
+    pub(super) fn on_abort(&mut self, reply: Reply, reason: AbortReason, moment: Moment) -> TransactionStep {
+        // The client already has its answer, so the reply does not matter.
+        if matches!(reason, AbortReason::Failed) {
+            return self.remove_secondaries(AfterRemoval::End, moment);
+        }
+
+        match reply {
+            Ok(RegisterAnswer::Intent(IntentAnswer::Removed)) => self.finish_abort(reason, moment),
+            // The primary was gone, so the attempt has lost its locks, and what it has found does not count (N9).
+            Ok(_) => {
+                if mutant("refuses without its primary") {
+                    return self.finish_abort(reason, moment);
+                }
+                self.on_lost_primary(moment)
+            }
+            Err(_) => {
+                let has_committed_before = matches!(reason, AbortReason::AlreadyCommitted);
+                let outcome = if has_committed_before { Outcome::Unknown } else { Outcome::NotApplied };
+                let failure = self.failure(self.primary, reply, outcome);
+                self.remove_secondaries_and_answer(Err(failure), moment)
             }
         }
     }
 
-    /// Another request has aborted this attempt.
+    /// Starts over after another request has aborted this attempt.
     fn on_lost_primary(&mut self, moment: Moment) -> TransactionStep {
         self.was_aborted = true;
-        self.remove_secondaries(Sequel::BeginAgain, moment)
+        self.remove_secondaries(AfterRemoval::BeginAgain, moment)
     }
 
-    fn conclude(&mut self, ending: Ending, moment: Moment) -> TransactionStep {
-        match ending {
-            Ending::Answer(answer) => self.remove_secondaries(Sequel::End, moment).after(answer),
-            Ending::Refused(refusal) => self.refuse(refusal, moment),
-            Ending::Repeated => self.remove_secondaries(Sequel::Recall(Committer::Earlier), moment),
-            Ending::Invalidated => self.remove_secondaries(Sequel::BeginAgain, moment),
-            Ending::Failed => self.remove_secondaries(Sequel::End, moment),
+    /// Continues an abort once the attempt has no primary.
+    fn finish_abort(&mut self, reason: AbortReason, moment: Moment) -> TransactionStep {
+        match reason {
+            AbortReason::Answer(answer) => self.remove_secondaries_and_answer(answer, moment),
+            AbortReason::Refused(refusal) => self.refuse(refusal, moment),
+            AbortReason::AlreadyCommitted => self.remove_secondaries(AfterRemoval::Recall(Committer::Earlier), moment),
+            AbortReason::Invalidated => self.remove_secondaries(AfterRemoval::BeginAgain, moment),
+            AbortReason::Failed => self.remove_secondaries(AfterRemoval::End, moment),
         }
     }
 
-    /// Removes the secondaries of a primary that is gone, or will never commit. If that fails, a request or the sweeper does it (N4).
-    pub(super) fn remove_secondaries(&mut self, sequel: Sequel, moment: Moment) -> TransactionStep {
-        let secondaries = self.held_after(self.primary);
+    /// Ends the transaction. The answer does not wait for the removal.
+    pub(super) fn remove_secondaries_and_answer(
+        &mut self,
+        answer: TransactionResult,
+        moment: Moment,
+    ) -> TransactionStep {
+        self.remove_secondaries(AfterRemoval::End, moment).with_answer(answer)
+    }
+
+    /// Removes the secondaries of a primary that is gone, or will never commit. If a removal fails, a later request on
+    /// that key or the node's background sweeper removes the intent (N4).
+    pub(super) fn remove_secondaries(&mut self, next: AfterRemoval, moment: Moment) -> TransactionStep {
+        let secondaries = self.secondaries();
         if secondaries.is_empty() {
-            return self.go_on(sequel, moment);
+            return self.on_removed(next, moment);
         }
-        self.ask_for_step(Phase::Removing(sequel), secondaries, &Action::Remove)
+
+        self.act_on_intents(TransactionPhase::Removing(next), secondaries, &Action::Remove)
     }
 
-    pub(super) fn go_on(&mut self, sequel: Sequel, moment: Moment) -> TransactionStep {
-        self.entries.iter_mut().for_each(|entry| entry.held = None);
-        match sequel {
-            Sequel::End => TransactionStep::default(),
-            Sequel::Inquire(inquiry) => self.inquire(inquiry),
-            Sequel::BeginAgain => self.begin_again(moment),
-            Sequel::Recall(committer) => self.recall(committer),
+    pub(super) fn on_removed(&mut self, next: AfterRemoval, moment: Moment) -> TransactionStep {
+        for entry in &mut self.entries {
+            entry.intent = None;
+        }
+
+        match next {
+            AfterRemoval::End => TransactionStep::default(),
+            AfterRemoval::Inquire(inquiry) => self.inquire(inquiry),
+            AfterRemoval::BeginAgain => self.begin_again(moment),
+            AfterRemoval::Recall(committer) => self.recall(committer),
         }
     }
 }

@@ -1,143 +1,223 @@
-//! Lays the intents of an attempt: the primary first (N2), and then the others, without waiting in a circle (N7).
+//! Locks the keys of one attempt of a transaction.
+//!
+//! To *prepare* a line is to have its key's leader evaluate it and store the result as an intent, which locks the key.
+//! The lowest key is prepared first, and gets the primary (N2). The other keys are then prepared concurrently.
+//!
+//! If another transaction holds one of these keys, this transaction *gives way*: it removes its intents from all higher
+//! keys, and only then waits. So transactions cannot deadlock (N7). But a transaction with many keys would give way for
+//! ever. After several conflicts it therefore has *precedence*, and aborts transactions of a lower rank instead (N13).
 
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Operation;
 use rondo_storage::versions::intent::{Action, IntentAnswer, Prepare, Purpose};
 
-use super::{Call, Cause, Ending, Kind, Moment, Phase, Reply, Transaction, TransactionFailure, TransactionStep};
+use super::{
+    AbortReason, Call, Cause, Moment, Reply, Transaction, TransactionFailure, TransactionKind, TransactionPhase,
+    TransactionStep,
+};
 use crate::answer::{Failure, Outcome};
 use crate::register::RegisterAnswer;
 
-/// What the replies to some prepares show, besides intents. `refused` is about the first such line, and the others about the lowest such key.
+/// The number of low bits of an attempt number that are random.
+const RANDOM_BITS: u32 = 56;
+const RANDOM_MASK: u64 = (1 << RANDOM_BITS) - 1;
+
+/// What has kept some prepares from laying their intents.
 #[derive(Default)]
-struct Findings {
-    is_repeated: bool,
+struct PrepareSetbacks {
+    /// Whether a key has the receipt of the request.
+    has_committed_before: bool,
+    /// The refusal of the first line that was refused.
     refused: Option<TransactionFailure>,
+    /// The failure of the lowest key whose call has failed.
     failed: Option<TransactionFailure>,
+    /// The entry of the lowest key that another transaction holds.
     locked: Option<usize>,
 }
 
 impl Transaction {
-    /// Lays the intents of an attempt, if it needs any.
+    /// Begins to lay the intents of an attempt. If it needs none, it goes straight to the validation.
     pub(super) fn lock_keys(&mut self, moment: Moment) -> TransactionStep {
-        match self.entries.iter().position(|entry| entry.locks) {
-            Some(lowest) => {
-                self.primary = lowest;
-                // The rank (N13). The rest of the number is random, and breaks ties.
-                let keys = self.entries_where(|entry| entry.locks).len() as u64;
-                self.attempt = (keys << 56) | (self.attempt & (u64::MAX >> 8));
-                if self.was_aborted {
-                    self.attempt |= Prepare::AFTER_ABORT;
-                }
-                self.wait_for(lowest)
-            }
-            None => self.validate(moment),
+        let Some(lowest) = self.entries.iter().position(|entry| entry.locks) else { return self.validate(moment) };
+
+        self.primary = lowest;
+        self.set_rank();
+        self.wait_for(lowest)
+    }
+
+    /// Makes the attempt number the rank (N13). From the highest bit down, it holds whether the transaction was aborted
+    /// before, the number of locked keys, and random bits that break ties.
+    fn set_rank(&mut self) {
+        let locked_keys = self.entries.iter().filter(|entry| entry.locks).count() as u64;
+        self.attempt = (locked_keys << RANDOM_BITS) | (self.attempt & RANDOM_MASK);
+
+        if self.was_aborted {
+            self.attempt |= Prepare::AFTER_ABORT;
         }
     }
 
-    /// Prepares one entry, however long its key is locked. But a reader does not wait for its primary.
+    /// Prepares one entry, and waits for its key if that is locked.
     fn wait_for(&mut self, entry: usize) -> TransactionStep {
-        let holds_higher = !self.held_after(entry).is_empty() && !mutant("waits with higher keys");
-        assert!(!holds_higher, "invariant: a transaction that waits holds no higher key (N7)");
-        let waits = self.kind == Kind::Writes || entry != self.primary;
-        self.ask(Phase::Preparing, vec![entry], |this, entry| Call { waits, ..this.prepare(entry) })
+        if !mutant("waits with higher keys") {
+            let holds_higher = !self.intents_above(entry).is_empty();
+            assert!(!holds_higher, "invariant: a transaction that waits holds no higher key (N7)");
+        }
+
+        let waits = !self.is_readers_primary(entry);
+        self.call_each(TransactionPhase::Preparing, vec![entry], |this, entry| Call {
+            waits,
+            ..this.prepare_call(entry)
+        })
     }
 
-    fn prepare(&self, entry: usize) -> Call {
-        let primary = (entry != self.primary).then(|| self.id_of(self.primary));
-        let purpose = match self.can_ask_any_key() {
-            true => Purpose::Lay { blocks_reads: self.entries.iter().any(|entry| !entry.locks) },
-            false => Purpose::LayOrRefuse,
+    /// A transaction that only reads or checks does not wait for its primary, because it may be able to share the locks
+    /// of the transaction that holds the key (see `reading.rs`).
+    fn is_readers_primary(&self, entry: usize) -> bool {
+        entry == self.primary && self.kind != TransactionKind::Writes
+    }
+
+    fn prepare_call(&self, entry: usize) -> Call {
+        let is_secondary = entry != self.primary;
+        let primary = if is_secondary { Some(self.intent_id(self.primary)) } else { None };
+
+        let purpose = if self.can_ask_any_key() {
+            // With unlocked checks, the transaction takes effect before its commit, so reads must wait for it (N12).
+            let has_unlocked_keys = self.entries.iter().any(|entry| !entry.locks);
+            Purpose::Lay { blocks_reads: has_unlocked_keys }
+        } else {
+            Purpose::LayOrRefuse
         };
+
         let prepare = Prepare { line: self.entries[entry].operation.clone(), attempt: self.attempt, primary, purpose };
-        let call = Call::new(&self.entries[entry].key, Operation::Prepare(Box::new(prepare)));
-        Call { precedence: (entry != self.primary && self.has_precedence()).then_some(self.attempt), ..call }
+        let mut call = Call::new(&self.entries[entry].key, Operation::Prepare(Box::new(prepare)));
+        if is_secondary && self.has_precedence() {
+            call.precedence = Some(self.attempt);
+        }
+        call
     }
 
-    /// N13. A transaction that only reads or checks takes locks only after it has met busy writers.
+    /// Whether this transaction may abort those of a lower rank that hold its keys (N13).
     fn has_precedence(&self) -> bool {
-        (self.conflicts > 1 || self.kind != Kind::Writes) && !mutant("gives way for ever")
+        if mutant("gives way for ever") {
+            return false;
+        }
+
+        // A transaction that only reads or checks takes locks only after it has already met busy writers.
+        let is_reader = self.kind != TransactionKind::Writes;
+        is_reader || self.conflicts > 1
     }
 
     pub(super) fn on_prepared(&mut self, replies: Vec<(usize, Reply)>, moment: Moment) -> TransactionStep {
         let had_precedence = self.has_precedence();
-        let Findings { is_repeated, refused, failed, locked } = self.note_prepared(replies);
-        if is_repeated {
+        let PrepareSetbacks { has_committed_before, refused, failed, locked } = self.note_prepared(replies);
+
+        if has_committed_before {
             reached("repeated transactions");
-            return self.abort(Ending::Repeated, moment);
+            return self.abort(AbortReason::AlreadyCommitted, moment);
         }
         if let Some(refusal) = refused {
-            return self.abort(Ending::Refused(refusal), moment);
+            return self.abort(AbortReason::Refused(refusal), moment);
         }
         if let Some(failure) = failed {
             return self.fail(failure);
         }
+
         if moment.now >= self.deadline {
             let line = locked.map(|entry| self.entries[entry].line);
             return self.fail(TransactionFailure::not_applied(line, Cause::Contended));
         }
-        match locked {
-            Some(entry) if entry == self.primary && self.kind != Kind::Writes => return self.probe(),
-            // It asks again at once, and this time aborts those in its way.
-            Some(_) if self.has_precedence() && !had_precedence => {}
-            Some(entry) => return self.give_way(entry),
-            None => {}
+
+        if let Some(entry) = locked {
+            if self.is_readers_primary(entry) {
+                return self.probe();
+            }
+
+            // A transaction that has just gained precedence asks again at once, and this time aborts those in its way.
+            let has_gained_precedence = self.has_precedence() && !had_precedence;
+            if !has_gained_precedence {
+                return self.give_way(entry);
+            }
         }
-        let open = self.entries_where(|entry| entry.locks && entry.held.is_none());
-        if !open.is_empty() {
-            return self.ask(Phase::Preparing, open, Self::prepare);
+
+        let unprepared = self.entries_where(|entry| entry.locks && entry.intent.is_none());
+        if !unprepared.is_empty() {
+            return self.call_each(TransactionPhase::Preparing, unprepared, Self::prepare_call);
         }
+
+        // If every written key may have forgotten an earlier commit, this attempt could apply the request twice (N8).
         if !self.is_known_to_be_new() {
-            return self.abort(Ending::Answer(Err(self.forgotten())), moment);
+            return self.abort(AbortReason::Answer(Err(self.forgotten())), moment);
         }
+
         self.validate(moment)
     }
 
-    fn note_prepared(&mut self, replies: Vec<(usize, Reply)>) -> Findings {
-        let mut found = Findings::default();
+    /// Records the intents that were laid, and returns what the other replies show.
+    fn note_prepared(&mut self, replies: Vec<(usize, Reply)>) -> PrepareSetbacks {
+        let mut setbacks = PrepareSetbacks::default();
+
+        // In reverse order, so that the lowest key has the last word.
         for (entry, reply) in replies.into_iter().rev() {
             match reply {
                 Ok(RegisterAnswer::Intent(IntentAnswer::Laid(serial))) => {
-                    (self.entries[entry].held, self.entries[entry].is_in_doubt) = (Some(serial), false);
+                    self.entries[entry].intent = Some(serial);
+                    self.entries[entry].is_in_doubt = false;
                 }
                 Ok(RegisterAnswer::Intent(IntentAnswer::LaidInDoubt(serial))) => {
                     reached("keys that may have forgotten a transaction");
-                    (self.entries[entry].held, self.entries[entry].is_in_doubt) = (Some(serial), true);
+                    self.entries[entry].intent = Some(serial);
+                    self.entries[entry].is_in_doubt = true;
                 }
-                Ok(RegisterAnswer::Intent(IntentAnswer::Repeated)) => found.is_repeated = true,
+                Ok(RegisterAnswer::Intent(IntentAnswer::Repeated)) => setbacks.has_committed_before = true,
                 Err(Failure::Locked(_)) => {
-                    self.conflicts += usize::from(entry != self.primary);
-                    found.locked = Some(entry);
+                    if entry != self.primary {
+                        self.conflicts += 1;
+                    }
+                    setbacks.locked = Some(entry);
                 }
                 Err(Failure::ConditionFailed { .. } | Failure::NotANumber | Failure::Document(_)) => {
                     let refusal = self.failure(entry, reply, Outcome::NotApplied);
-                    found.refused = found.refused.into_iter().chain([refusal]).min_by_key(|refusal| refusal.line);
+                    let is_first_line = setbacks.refused.as_ref().is_none_or(|other| refusal.line < other.line);
+                    if is_first_line {
+                        setbacks.refused = Some(refusal);
+                    }
                 }
-                // The key may have an intent all the same. No primary will ever list it.
-                _ => found.failed = Some(self.failure(entry, reply, Outcome::NotApplied)),
+                // The key may have taken the intent despite the failure. That is harmless: no primary will ever list
+                // it.
+                _ => setbacks.failed = Some(self.failure(entry, reply, Outcome::NotApplied)),
             }
         }
-        found
+        setbacks
     }
 
+    /// Removes the intents above a locked entry, so that the transaction may wait for that entry (N7).
     fn give_way(&mut self, locked: usize) -> TransactionStep {
-        let higher = self.held_after(locked);
-        if higher.is_empty() || mutant("waits with higher keys") {
+        if mutant("waits with higher keys") {
             return self.wait_for(locked);
         }
+
+        let higher = self.intents_above(locked);
+        if higher.is_empty() {
+            return self.wait_for(locked);
+        }
+
         reached("intents given way");
-        self.ask_for_step(Phase::GivingWay(locked), higher, &Action::Remove)
+        self.act_on_intents(TransactionPhase::GivingWay(locked), higher, &Action::Remove)
     }
 
     pub(super) fn on_given_way(&mut self, replies: Vec<(usize, Reply)>, locked: usize) -> TransactionStep {
         for (entry, reply) in replies {
-            // The next prepare could get the same intent back, and the removal could take effect after the primary has listed it.
+            // The attempt cannot continue after a removal has failed:
+            //
+            // 1. The removal is only delayed, and the next prepare gets the same intent back.
+            // 2. The primary commits, and lists that intent.
+            // 3. The removal arrives, and takes away a part of the transaction.
             if reply.is_err() {
-                let failure = self.failure(entry, reply, Outcome::NotApplied);
-                return self.fail(failure);
+                return self.fail_at(entry, reply);
             }
-            self.entries[entry].held = None;
+            self.entries[entry].intent = None;
         }
+
         self.wait_for(locked)
     }
 }

@@ -1,7 +1,15 @@
-//! Reads and checks keys without locking them (N10). Keys that do not change meanwhile cost two rounds of reads, and no sync.
+//! Reads and checks the keys of a transaction without locking them (N10).
 //!
-//! This is the validation of Silo (Tu et al., SOSP 2013, section 4.4). If a key appears the same in both rounds, it had that value
-//! when the second one began. The transaction held all its intents at that instant, and so takes effect there.
+//! This is the validation of Silo (Tu et al., SOSP 2013, section 4.4). The unlocked keys are read in two *passes*: the
+//! first before any intent is laid, and the second, the *validation*, after all intents are laid. If a key appears the
+//! same in both passes, it had that value when the second pass began. The transaction held all its locks at that
+//! instant, and so takes effect there. Keys that do not change in between cost two reads, and no sync.
+//!
+//! If a key has changed, the validation is repeated a few times. After that, the next attempt locks the keys that
+//! changed.
+//!
+//! A *reader* is a transaction that only reads or checks. If another reader already holds the locks that it needs, it
+//! relies on those instead of waiting for them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,20 +19,23 @@ use rondo_storage::versions::register::Appearance;
 use rondo_storage::versions::{Conflict, Receipt};
 
 use super::{
-    Call, Cause, Ending, Entry, Kind, Moment, Phase, READ_BYTES_MAX, Reply, Transaction, TransactionAnswer,
-    TransactionFailure, TransactionStep,
+    AbortReason, Call, Cause, Entry, Moment, READ_BYTES_MAX, Reply, Transaction, TransactionAnswer, TransactionFailure,
+    TransactionKind, TransactionPhase, TransactionStep,
 };
 use crate::Now;
 use crate::answer::{Failure, Outcome, ReadAnswer};
 use crate::register::RegisterAnswer;
 
-/// How many keys of unknown size are read at the same time. Only these can be read in excess of [`READ_BYTES_MAX`].
+/// How many keys of unknown size are read at the same time. A transaction can exceed [`READ_BYTES_MAX`] by at most this
+/// many values before it notices.
 pub const READS_AT_ONCE: usize = 16;
 
-/// A further round of reads is much cheaper than locks, which take four syncs and hold up the writers.
+/// How often an attempt validates its unlocked keys before it resorts to locks. Another pass of reads is much cheaper
+/// than locks, which take four syncs and hold up the writers.
 pub const VALIDATIONS_MAX: usize = 3;
 
-/// If more keys than these have changed, the writes are scattered. Other keys would change in the next attempt, so it locks all.
+/// If more keys than this have changed, the writes are scattered. Other keys would change in the next attempt, so that
+/// attempt locks all keys.
 const HOT_KEYS_MAX: usize = 4;
 
 /// The pause before a reader asks again for a key that a writer holds.
@@ -33,219 +44,327 @@ const POLLING_PAUSE: Duration = Duration::from_millis(1);
 /// The time that another reader gets to lock its remaining keys.
 const SHARING_PAUSE: Duration = Duration::from_millis(5);
 
-/// How a key appeared in a round.
+/// How a key appeared in a pass.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Observation {
     appearance: Appearance,
-    /// When that round began.
-    after: Now,
+    pass_began: Now,
 }
 
 impl Observation {
-    /// Whether the key has certainly not changed since.
+    /// Whether the key, which now has this appearance, has certainly not changed since the observation.
     fn still_holds(&self, appearance: Appearance, now: Now) -> bool {
-        // A key that was written, deleted and reaped appears as before. The receipt of the delete delays that by its window.
-        let is_recent = now < self.after + Now::from_micros(Receipt::window_us(0) / 2);
-        self.appearance == appearance && (is_recent || appearance != Appearance::default())
+        if self.appearance != appearance {
+            return false;
+        }
+
+        // A missing key appears the same after it was written, deleted and reaped. But it is not reaped while it has
+        // the receipt of the delete, so a recent observation can be trusted.
+        let was_missing = appearance == Appearance::default();
+        let is_recent = now < self.pass_began + Now::from_micros(Receipt::window_us(0) / 2);
+        !was_missing || is_recent
     }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PassKind {
+    /// Before the intents are laid.
+    First,
+    /// After the intents are laid. The keys are compared with the pass before.
+    Validation,
 }
 
 /// One read of each unlocked key, and of every key whose value the client wants.
 #[derive(Clone, Debug)]
-pub(super) struct Round {
-    /// Whether the intents are laid, and the keys are compared with an earlier round.
-    validates: bool,
-    /// Its time decides which values have expired.
+pub(super) struct ReadPass {
+    kind: PassKind,
+    /// When the pass began. This time decides which values have expired.
     began: Moment,
     /// The entries that were not asked yet.
-    open: Vec<usize>,
+    unread: Vec<usize>,
     /// The values for the client.
     reads: Vec<ReadAnswer>,
     /// The entries that cannot be validated by reading, and must be locked.
-    contended: Vec<usize>,
-    /// The entries that have changed since the last round.
+    must_lock: Vec<usize>,
+    /// The entries that have changed since the last pass.
     changed: Vec<usize>,
-    /// For each validation that this one repeats, the entries that had changed.
+    /// For each earlier validation of this attempt, the entries that had changed.
     changed_before: Vec<Vec<usize>>,
 }
 
 impl Transaction {
-    /// Whether the unlocked keys need a read to compare with. A single check does not: it holds at the instant of its read.
-    pub(super) fn needs_first_round(&self) -> bool {
-        let is_unseen = self.entries.iter().any(|entry| !entry.locks && entry.observation.is_none());
-        is_unseen && self.compares()
+    /// Whether the unlocked keys need a first read, with which the validation can compare them.
+    pub(super) fn needs_first_pass(&self) -> bool {
+        let has_unseen_key = self.entries.iter().any(|entry| !entry.locks && entry.observation.is_none());
+        has_unseen_key && self.compares_passes()
     }
 
-    fn compares(&self) -> bool {
-        let checks = self.entries.iter().filter(|entry| !entry.locks).count();
-        self.kind == Kind::Reads || checks > 1 && !mutant("reads several checks once")
+    fn compares_passes(&self) -> bool {
+        if self.kind == TransactionKind::Reads {
+            return true;
+        }
+        if mutant("reads several checks once") {
+            return false;
+        }
+
+        // A single check needs no comparison: the transaction takes effect at the instant of its read.
+        let unlocked_checks = self.entries.iter().filter(|entry| !entry.locks).count();
+        unlocked_checks > 1
     }
 
-    pub(super) fn read_first_round(&mut self, moment: Moment) -> TransactionStep {
-        self.read_on(self.round(false, moment), moment)
+    pub(super) fn read_first_pass(&mut self, moment: Moment) -> TransactionStep {
+        let pass = self.new_pass(PassKind::First, moment);
+        self.continue_pass(pass, moment)
     }
 
     /// Reads the intent that keeps a reader from laying its primary.
     pub(super) fn probe(&mut self) -> TransactionStep {
-        let look = |this: &Self, entry: usize| Call { is_held: true, ..Call::read(&this.entries[entry].key) };
-        self.ask(Phase::Probing, vec![self.primary], look)
+        self.call_each(TransactionPhase::Probing, vec![self.primary], |this, entry| Call {
+            is_held: true,
+            ..Call::read(&this.entries[entry].key)
+        })
     }
 
-    /// Behind a writer, the reader keeps asking for the key, or it would lose its place among the waiters (N14).
     pub(super) fn on_probed(&mut self, reply: Reply, moment: Moment) -> TransactionStep {
         let Ok(RegisterAnswer::Read(read)) = reply else {
-            return self.fail(self.failure(self.primary, reply, Outcome::NotApplied));
+            return self.fail_at(self.primary, reply);
         };
-        match read.object.intent() {
-            _ if mutant("shares the locks of writers") => self.read_under_other_locks(moment),
-            Some(intent) if !intent.writes() && !intent.is_committed() => self.read_under_other_locks(moment),
-            Some(_) => TransactionStep { pause: POLLING_PAUSE, ..self.lock_keys(moment) },
-            None => self.lock_keys(moment),
+        if mutant("shares the locks of writers") {
+            return self.read_under_other_locks(moment);
         }
+
+        let Some(intent) = read.object.intent() else {
+            // The key is free again.
+            return self.lock_keys(moment);
+        };
+
+        let is_read_lock = !intent.writes() && !intent.is_committed();
+        if is_read_lock {
+            return self.read_under_other_locks(moment);
+        }
+
+        // Behind a writer, the reader keeps asking for the key, or it would lose its place among the waiters (N14).
+        self.lock_keys(moment).with_pause(POLLING_PAUSE)
     }
 
-    /// Tries once more without locks. Another reader holds the lowest contended key, so the keys stand still for this one too.
-    /// Readers that waited for each other would take turns, and keep the writers out for that long.
+    /// Tries once more without locks. Another reader holds the lowest contended key, and its locks keep the keys from
+    /// changing for this reader too. If readers waited for each other, they would take turns, and keep the writers out
+    /// for all that time.
     fn read_under_other_locks(&mut self, moment: Moment) -> TransactionStep {
         assert!(!self.holds_primary(), "invariant: a transaction without its primary has no intents (N2)");
         reached("reads under the locks of others");
-        self.deferred = self.entries_where(|entry| entry.locks);
-        self.entries.iter_mut().for_each(|entry| (entry.locks, entry.observation) = (false, None));
-        TransactionStep { pause: SHARING_PAUSE, ..self.begin(moment) }
+
+        self.deferred_locks = self.entries_where(|entry| entry.locks);
+        for entry in &mut self.entries {
+            entry.locks = false;
+            entry.observation = None;
+        }
+
+        self.begin_attempt(moment).with_pause(SHARING_PAUSE)
     }
 
     /// Reads the unlocked keys while all other keys have their intents.
     pub(super) fn validate(&mut self, moment: Moment) -> TransactionStep {
-        let is_prepared = self.entries.iter().all(|entry| entry.locks == entry.held.is_some());
+        let is_prepared = self.entries.iter().all(|entry| entry.locks == entry.intent.is_some());
         assert!(is_prepared, "invariant: checks are validated after the intents are laid (N10)");
-        self.read_on(self.round(true, moment), moment)
+
+        let pass = self.new_pass(PassKind::Validation, moment);
+        self.continue_pass(pass, moment)
     }
 
-    fn round(&self, validates: bool, began: Moment) -> Round {
-        let open = self.entries_where(|entry| !entry.locks || self.kind == Kind::Reads);
-        Round {
-            validates,
+    fn new_pass(&self, kind: PassKind, began: Moment) -> ReadPass {
+        let returns_values = self.kind == TransactionKind::Reads;
+        ReadPass {
+            kind,
             began,
-            open,
+            unread: self.entries_where(|entry| !entry.locks || returns_values),
             reads: Vec::new(),
-            contended: Vec::new(),
+            must_lock: Vec::new(),
             changed: Vec::new(),
             changed_before: Vec::new(),
         }
     }
 
-    /// Reads the next keys of a round, or ends it.
-    fn read_on(&mut self, mut round: Round, moment: Moment) -> TransactionStep {
-        if round.open.is_empty() {
-            return if round.validates { self.on_validated(round, moment) } else { self.on_first_round(round, moment) };
+    /// Reads the next batch of keys, or ends the pass if none is left.
+    fn continue_pass(&mut self, mut pass: ReadPass, moment: Moment) -> TransactionStep {
+        if pass.unread.is_empty() {
+            return match pass.kind {
+                PassKind::First => self.on_first_pass(pass, moment),
+                PassKind::Validation => self.on_validation(pass, moment),
+            };
         }
-        let at_once = match self.kind {
-            // An earlier round has kept within the limit. The quicker this one is, the less can change.
-            Kind::Reads if round.validates => round.open.len(),
-            Kind::Reads => READS_AT_ONCE,
-            Kind::Checks | Kind::Writes => self.terms.checks_at_once,
+
+        let batch_max = match self.kind {
+            // An earlier pass has shown that the values are within the size limit. The quicker this pass is, the less
+            // can change.
+            TransactionKind::Reads if pass.kind == PassKind::Validation => pass.unread.len(),
+            TransactionKind::Reads => READS_AT_ONCE,
+            TransactionKind::Checks | TransactionKind::Writes => self.terms.checks_at_once,
         };
-        let next = round.open.drain(..at_once.min(round.open.len())).collect();
-        self.ask(Phase::Reading(round), next, |this, entry| Call {
-            is_held: this.entries[entry].held.is_some(),
-            waits: this.held_after(entry).is_empty() || mutant("validates with higher keys"),
-            ..Call::read(&this.entries[entry].key)
-        })
+        let batch_len = batch_max.min(pass.unread.len());
+        let batch = pass.unread.drain(..batch_len).collect();
+
+        self.call_each(TransactionPhase::Reading(pass), batch, Self::read_call)
+    }
+
+    fn read_call(&self, entry: usize) -> Call {
+        let mut call = Call::read(&self.entries[entry].key);
+        call.is_held = self.entries[entry].intent.is_some();
+
+        // To avoid deadlocks, a transaction waits for a key only while it holds no higher key (N7).
+        call.waits = self.intents_above(entry).is_empty();
+        if mutant("validates with higher keys") {
+            call.waits = true;
+        }
+        call
     }
 
     pub(super) fn on_reads(
         &mut self,
         mut replies: Vec<(usize, Reply)>,
-        mut round: Round,
+        mut pass: ReadPass,
         moment: Moment,
     ) -> TransactionStep {
-        if self.kind != Kind::Reads {
-            // So that a refusal names the first line.
+        let returns_values = self.kind == TransactionKind::Reads;
+
+        // If several checks fail, the refusal must name the first line (N11).
+        if !returns_values {
             replies.sort_by_key(|(entry, _)| self.entries[*entry].line);
         }
+
         for (entry, reply) in replies {
             let read = match reply {
                 Ok(RegisterAnswer::Read(read)) => read,
-                // Waiting could close a circle (N7), for example with a transaction that checks a key of this one.
-                Err(Failure::Locked(_)) if !self.held_after(entry).is_empty() => {
-                    round.contended.push(entry);
+                // Waiting could deadlock (N7), for example with a transaction that checks a key which this one has
+                // locked.
+                Err(Failure::Locked(_)) if !self.intents_above(entry).is_empty() => {
+                    pass.must_lock.push(entry);
                     continue;
                 }
-                other => return self.fail(self.failure(entry, other, Outcome::NotApplied)),
+                failed => return self.fail_at(entry, failed),
             };
-            if self.kind != Kind::Reads && !self.terms.knows_time && read.object.expiries_us().next().is_some() {
-                round.contended.push(entry);
+
+            // A node that does not know the time cannot tell whether a value has expired. If the key is locked, its
+            // leader evaluates the check instead.
+            let leaves_ttl_to_leader = !returns_values && !self.terms.knows_time;
+            if leaves_ttl_to_leader && read.object.expiries_us().next().is_some() {
+                pass.must_lock.push(entry);
                 continue;
             }
-            if let Some(refusal) = self.entries[entry].refusal(&read, round.began.wall_us) {
-                return self.abort(Ending::Refused(self.failure(entry, Err(refusal), Outcome::NotApplied)), moment);
+
+            if let Some(failed_check) = self.entries[entry].failed_check(&read, pass.began.wall_us) {
+                let refusal = self.failure(entry, Err(failed_check), Outcome::NotApplied);
+                return self.abort(AbortReason::Refused(refusal), moment);
             }
-            self.note_observation(entry, read.object.appearance(), &mut round, moment.now);
-            round.reads.extend((self.kind == Kind::Reads).then_some(read));
+
+            self.note_observation(entry, read.object.appearance(), &mut pass, moment.now);
+            if returns_values {
+                pass.reads.push(read);
+            }
         }
-        if round.reads.iter().map(|read| read.object.values_bytes()).sum::<usize>() > READ_BYTES_MAX {
+
+        let read_bytes: usize = pass.reads.iter().map(|read| read.object.values_bytes()).sum();
+        if read_bytes > READ_BYTES_MAX {
             return self.fail(TransactionFailure::not_applied(None, Cause::ReadsTooLarge));
         }
-        self.read_on(round, moment)
+
+        self.continue_pass(pass, moment)
     }
 
-    fn note_observation(&mut self, entry: usize, appearance: Appearance, round: &mut Round, now: Now) {
-        let is_compared = round.validates && !self.entries[entry].locks && self.compares();
-        let earlier = self.entries[entry].observation.replace(Observation { appearance, after: round.began.now });
-        if is_compared && !earlier.is_some_and(|earlier| earlier.still_holds(appearance, now)) {
-            round.changed.push(entry);
+    /// Records how a key appears. In a validation, also notes whether the key has changed since the last pass.
+    fn note_observation(&mut self, entry: usize, appearance: Appearance, pass: &mut ReadPass, now: Now) {
+        let observation = Observation { appearance, pass_began: pass.began.now };
+        let earlier = self.entries[entry].observation.replace(observation);
+
+        let is_compared = pass.kind == PassKind::Validation && !self.entries[entry].locks && self.compares_passes();
+        if !is_compared {
+            return;
+        }
+
+        let is_unchanged = earlier.is_some_and(|earlier| earlier.still_holds(appearance, now));
+        if !is_unchanged {
+            pass.changed.push(entry);
         }
     }
 
-    fn on_first_round(&mut self, round: Round, moment: Moment) -> TransactionStep {
-        round.contended.iter().for_each(|&entry| self.entries[entry].locks = true);
-        let is_enough = self.entries.len() == 1 || mutant("reads several keys once");
-        if self.kind == Kind::Reads && is_enough {
-            return TransactionStep::last(Ok(self.read_at(round.reads, moment.wall_us)));
+    fn on_first_pass(&mut self, pass: ReadPass, moment: Moment) -> TransactionStep {
+        for &entry in &pass.must_lock {
+            self.entries[entry].locks = true;
         }
+
+        // One read of a single key is already a snapshot.
+        let mut is_snapshot = self.entries.len() == 1;
+        if mutant("reads several keys once") {
+            is_snapshot = true;
+        }
+        if self.kind == TransactionKind::Reads && is_snapshot {
+            return TransactionStep::last(Ok(self.snapshot(pass.reads, moment.wall_us)));
+        }
+
         self.lock_keys(moment)
     }
 
-    fn on_validated(&mut self, round: Round, moment: Moment) -> TransactionStep {
-        if !round.contended.is_empty() || !round.changed.is_empty() {
-            return self.on_invalidated(round, moment);
+    fn on_validation(&mut self, pass: ReadPass, moment: Moment) -> TransactionStep {
+        if !pass.must_lock.is_empty() || !pass.changed.is_empty() {
+            return self.on_failed_validation(pass, moment);
         }
+
+        // A reader has nothing to commit. It releases any locks by aborting, and then answers.
         match self.kind {
-            Kind::Reads => self.abort(Ending::Answer(Ok(self.read_at(round.reads, round.began.wall_us))), moment),
-            Kind::Checks => self.abort(Ending::Answer(Ok(TransactionAnswer::Written(self.results()))), moment),
-            Kind::Writes if moment.now >= self.deadline => {
+            TransactionKind::Reads => {
+                let answer = self.snapshot(pass.reads, pass.began.wall_us);
+                self.abort(AbortReason::Answer(Ok(answer)), moment)
+            }
+            TransactionKind::Checks => {
+                let answer = TransactionAnswer::Written(self.results());
+                self.abort(AbortReason::Answer(Ok(answer)), moment)
+            }
+            TransactionKind::Writes if moment.now >= self.deadline => {
                 self.fail(TransactionFailure::not_applied(None, Cause::Contended))
             }
-            Kind::Writes => self.commit(false),
+            TransactionKind::Writes => self.commit(),
         }
     }
 
-    /// Reads once more, or chooses the keys that the next attempt locks.
-    fn on_invalidated(&mut self, round: Round, moment: Moment) -> TransactionStep {
-        let Round { contended, changed, mut changed_before, .. } = round;
+    /// Validates once more, or aborts and chooses the keys that the next attempt locks.
+    fn on_failed_validation(&mut self, pass: ReadPass, moment: Moment) -> TransactionStep {
+        let ReadPass { must_lock, changed, mut changed_before, .. } = pass;
         changed_before.push(changed);
-        if contended.is_empty() && changed_before.len() < self.terms.validations_max {
+
+        let validations = changed_before.len();
+        if must_lock.is_empty() && validations < self.terms.validations_max {
             reached("validations repeated");
-            return self.read_on(Round { changed_before, ..self.round(true, moment) }, moment);
+            let next_pass = ReadPass { changed_before, ..self.new_pass(PassKind::Validation, moment) };
+            return self.continue_pass(next_pass, moment);
         }
+
         reached("reads with checks");
-        let hot = BTreeSet::from_iter(changed_before.into_iter().flatten().chain(contended));
-        for (at, entry) in self.entries.iter_mut().enumerate() {
-            entry.locks |= hot.contains(&at) || hot.len() > HOT_KEYS_MAX;
+        let hot_entries: BTreeSet<usize> = changed_before.into_iter().flatten().chain(must_lock).collect();
+        let locks_all = hot_entries.len() > HOT_KEYS_MAX;
+        for (index, entry) in self.entries.iter_mut().enumerate() {
+            if locks_all || hot_entries.contains(&index) {
+                entry.locks = true;
+            }
         }
-        self.abort(Ending::Invalidated, moment)
+
+        self.abort(AbortReason::Invalidated, moment)
     }
 
-    fn read_at(&self, reads: Vec<ReadAnswer>, now_us: u64) -> TransactionAnswer {
+    /// The answer of a transaction that has read these values at the instant `now_us`.
+    fn snapshot(&self, reads: Vec<ReadAnswer>, now_us: u64) -> TransactionAnswer {
         assert_eq!(reads.len(), self.entries.len(), "invariant: the client gets a value for each line");
-        TransactionAnswer::Read { reads: self.by_line(reads), now_us }
+        TransactionAnswer::Read { reads: self.in_line_order(reads), now_us }
     }
 }
 
 impl Entry {
-    /// The failure of a check that this read does not pass.
-    fn refusal(&self, read: &ReadAnswer, now_us: u64) -> Option<Failure> {
-        (!read.object.passes(self.change(), now_us)).then(|| Failure::ConditionFailed {
+    /// The failure to report if the value that was read does not meet the entry's condition.
+    fn failed_check(&self, read: &ReadAnswer, now_us: u64) -> Option<Failure> {
+        if read.object.passes(self.change(), now_us) {
+            return None;
+        }
+
+        Some(Failure::ConditionFailed {
             etag: read.object.etag(now_us, Conflict::Siblings),
             context: read.object.context.clone(),
             citations: Default::default(),

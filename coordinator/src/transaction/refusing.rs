@@ -1,94 +1,148 @@
-//! Makes sure that a refusal is the true answer: no earlier attempt has committed (N8), and no earlier line fails (N11).
+//! Makes sure that a refusal is the true answer before the client gets it.
 //!
-//! Keys are taken in the order of their names, so a line can be refused before the others were asked. But a sale that is retried
-//! after the stock has run out was made, and has not failed. And programs decide by the line: if a job's key exists and the account
-//! is empty by now, the job was done.
+//! A transaction locks its keys in the order of their names, so one line can be refused before the other keys were
+//! asked. That refusal can be wrong in two ways:
+//!
+//! - An earlier attempt has committed (N8). A sale that is retried after the stock has run out was made, and has not
+//!   failed. So the written keys are asked for the request's receipt. A key that can tell is a *witness*.
+//! - An earlier line fails too (N11). Programs decide by the first line that fails: if a job's key exists and the
+//!   account is empty by now, the job was done. So each earlier line gets a *trial*, which evaluates it without locking
+//!   its key.
 
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Operation;
 use rondo_storage::versions::intent::{IntentAnswer, Prepare, Purpose};
 
-use super::retries::{Committer, any_is};
-use super::{Call, Entry, Moment, Phase, Reply, Sequel, Transaction, TransactionFailure, TransactionStep};
+use super::retries::{Committer, any_reply_is};
+use super::{
+    AfterRemoval, Call, Entry, Moment, Reply, Transaction, TransactionFailure, TransactionPhase, TransactionStep,
+};
 use crate::answer::{Failure, Outcome};
 
-/// What is still to be asked about a refusal.
+/// What must still be asked before a refusal is final.
 #[derive(Clone, Debug)]
-pub(super) struct Inquiry {
+pub(super) struct RefusalInquiry {
     refusal: TransactionFailure,
-    /// The earlier lines that are not judged yet, in the order of the request.
+    /// The entries of the earlier lines that are not evaluated yet, in the order of the request.
     trials: Vec<usize>,
-    /// The written keys that may know of an earlier attempt.
+    /// The entries of the written keys that may know of an earlier attempt.
     witnesses: Vec<usize>,
-    /// Whether an intent has already shown that no attempt has committed.
+    /// Whether it is already known that no attempt has committed.
     is_new: bool,
 }
 
 impl Transaction {
-    /// Ends an attempt of which this line was refused.
+    /// Ends an attempt in which a line was refused.
     pub(super) fn refuse(&mut self, refusal: TransactionFailure, moment: Moment) -> TransactionStep {
-        let is_new = self.is_known_to_be_new();
-        let mut trials = self
-            .entries_where(|entry| Some(entry.line) < refusal.line && entry.held.is_none() && entry.can_be_refused());
-        trials.retain(|_| !mutant("names any refused line"));
-        trials.sort_by_key(|&entry| self.entries[entry].line);
-        // A key that has refused its line has no receipt, but has not said whether it may have forgotten one.
-        let has_told = |entry: &Entry| entry.held.is_some() || is_new && Some(entry.line) == refusal.line;
-        let witnesses = self.entries_where(|entry| self.may_be_retry() && entry.writes() && !has_told(entry));
         if mutant("refuses a retry at one key") {
-            return self.remove_secondaries(Sequel::End, moment).after(Err(refusal));
+            return self.remove_secondaries_and_answer(Err(refusal), moment);
         }
+
+        let is_new = self.is_known_to_be_new();
+        let trials = self.lines_to_try(&refusal);
+        let witnesses = self.witnesses_to_ask(&refusal);
+
         if trials.is_empty() && witnesses.is_empty() {
             let failure = if is_new { refusal } else { self.forgotten() };
-            return self.remove_secondaries(Sequel::End, moment).after(Err(failure));
+            return self.remove_secondaries_and_answer(Err(failure), moment);
         }
-        self.remove_secondaries(Sequel::Inquire(Inquiry { refusal, trials, witnesses, is_new }), moment)
+
+        let inquiry = RefusalInquiry { refusal, trials, witnesses, is_new };
+        self.remove_secondaries(AfterRemoval::Inquire(inquiry), moment)
     }
 
-    /// Asks without laying intents. The calls may wait, because the transaction holds no key any more (N7).
-    pub(super) fn inquire(&mut self, inquiry: Inquiry) -> TransactionStep {
+    /// The entries of the lines before the refused one that could fail too. A line with an intent has already passed.
+    fn lines_to_try(&self, refusal: &TransactionFailure) -> Vec<usize> {
+        if mutant("names any refused line") {
+            return Vec::new();
+        }
+
+        let is_earlier = |entry: &Entry| refusal.line.is_some_and(|refused| entry.line < refused);
+        let mut trials =
+            self.entries_where(|entry| is_earlier(entry) && entry.intent.is_none() && entry.can_be_refused());
+        trials.sort_by_key(|&entry| self.entries[entry].line);
+        trials
+    }
+
+    /// The entries of the written keys that have not yet told what they know of earlier attempts.
+    fn witnesses_to_ask(&self, refusal: &TransactionFailure) -> Vec<usize> {
+        if !self.may_be_retry() {
+            return Vec::new();
+        }
+
+        // The key that has refused its line has no receipt, but has not said whether it may have forgotten one. That
+        // matters only if no other key has shown the request to be new.
+        let is_new = self.is_known_to_be_new();
+        let can_skip = |entry: &Entry| is_new && Some(entry.line) == refusal.line;
+        self.entries_where(|entry| entry.writes() && entry.intent.is_none() && !can_skip(entry))
+    }
+
+    /// Makes the calls of an inquiry, which lay no intents. They may wait for locked keys, because the transaction no
+    /// longer holds any key (N7).
+    pub(super) fn inquire(&mut self, inquiry: RefusalInquiry) -> TransactionStep {
         if !inquiry.trials.is_empty() {
             reached("trials of earlier lines");
         }
-        let trials = inquiry.trials.iter().map(|&entry| self.trial(entry));
-        let question = |&entry: &usize| self.question(entry, self.entries[entry].change().attempt.clone());
-        let calls = trials.chain(inquiry.witnesses.iter().map(question)).collect();
+
+        let mut calls = Vec::with_capacity(inquiry.trials.len() + inquiry.witnesses.len());
+        for &entry in &inquiry.trials {
+            calls.push(self.trial_call(entry));
+        }
+        for &entry in &inquiry.witnesses {
+            let attempt = self.entries[entry].change().attempt.clone();
+            calls.push(self.receipt_call(entry, attempt));
+        }
+
         self.asked = [&inquiry.trials[..], &inquiry.witnesses].concat();
-        self.phase = Phase::Inquiring(inquiry);
+        self.phase = TransactionPhase::Inquiring(inquiry);
         TransactionStep { calls, ..TransactionStep::default() }
     }
 
-    fn trial(&self, entry: usize) -> Call {
+    fn trial_call(&self, entry: usize) -> Call {
         let Entry { key, operation, .. } = &self.entries[entry];
         let trial = Prepare { line: operation.clone(), attempt: self.attempt, primary: None, purpose: Purpose::Trial };
         Call { waits: true, ..Call::new(key, Operation::Prepare(Box::new(trial))) }
     }
 
-    pub(super) fn on_inquired(&mut self, mut replies: Vec<(usize, Reply)>, inquiry: Inquiry) -> TransactionStep {
-        if any_is(&replies, IntentAnswer::Repeated) {
+    pub(super) fn on_inquired(&mut self, replies: Vec<(usize, Reply)>, inquiry: RefusalInquiry) -> TransactionStep {
+        if any_reply_is(&replies, IntentAnswer::Repeated) {
             reached("refusals of transactions that had committed");
             return self.recall(Committer::Earlier);
         }
-        let testimony = replies.split_off(inquiry.trials.len());
-        let is_new = inquiry.is_new || any_is(&testimony, IntentAnswer::New);
-        let first_failure = |replies: &[(usize, Reply)], counts: fn(&Failure) -> bool| {
-            let (entry, reply) = replies.iter().find(|(_, reply)| reply.as_ref().is_err_and(counts))?;
-            Some(self.failure(*entry, reply.clone(), Outcome::NotApplied))
-        };
-        if let Some(reused) = first_failure(&testimony, |failure| *failure == Failure::IdempotencyKeyReused) {
-            return TransactionStep::last(Err(reused));
+
+        let failure = self.final_refusal(&replies, inquiry);
+        TransactionStep::last(Err(failure))
+    }
+
+    /// The failure for the client, given that no key has the request's receipt.
+    fn final_refusal(&self, replies: &[(usize, Reply)], inquiry: RefusalInquiry) -> TransactionFailure {
+        let (of_trials, of_witnesses) = replies.split_at(inquiry.trials.len());
+
+        if let Some(reused) = self.first_failure(of_witnesses, |failure| *failure == Failure::IdempotencyKeyReused) {
+            return reused;
         }
+
+        // No key can rule out that an earlier attempt has committed. If a key has failed to reply, that failure is
+        // reported, because the key may know more at the next retry.
+        let is_new = inquiry.is_new || any_reply_is(of_witnesses, IntentAnswer::New);
         if !is_new {
-            // A key that has not answered may know more at the next retry.
-            let silent = first_failure(&testimony, |failure| *failure != Failure::OutcomeForgotten);
-            return TransactionStep::last(Err(silent.unwrap_or_else(|| self.forgotten())));
+            let unanswered = self.first_failure(of_witnesses, |failure| *failure != Failure::OutcomeForgotten);
+            return unanswered.unwrap_or_else(|| self.forgotten());
         }
-        // A line that could not be judged fails the transaction too, because it may be the first that does not hold.
-        TransactionStep::last(Err(first_failure(&replies, |_| true).unwrap_or(inquiry.refusal)))
+
+        // Any failure of a trial counts. A line that could not be evaluated may be the first one whose condition fails.
+        self.first_failure(of_trials, |_| true).unwrap_or(inquiry.refusal)
+    }
+
+    /// The first failure among the replies for which `counts` is true, as a failure of the transaction.
+    fn first_failure(&self, replies: &[(usize, Reply)], counts: fn(&Failure) -> bool) -> Option<TransactionFailure> {
+        let (entry, reply) = replies.iter().find(|(_, reply)| reply.as_ref().is_err_and(counts))?;
+        Some(self.failure(*entry, reply.clone(), Outcome::NotApplied))
     }
 }
 
 impl Entry {
+    /// Only a plain write succeeds whatever its key holds.
     fn can_be_refused(&self) -> bool {
         match &self.operation {
             Operation::Write(change) => change.condition.is_some() || change.context.is_some() || change.edit.is_some(),

@@ -1,4 +1,7 @@
-//! What a client asks of a transaction, and what it gets.
+//! A client's request for a transaction, its limits, and the possible responses.
+//!
+//! A request is a list of *lines*, each of which is one operation on one key. A *check* is a line that only has a
+//! condition. An *intent* is the lock that a transaction puts on a key, together with the key's new version.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
@@ -8,7 +11,7 @@ use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{Attempt, Change, Operation};
 
-use super::{Entry, Kind};
+use super::{Entry, TransactionKind};
 use crate::Now;
 use crate::answer::{Failure, Outcome, ReadAnswer, WriteAnswer};
 
@@ -24,7 +27,8 @@ pub const READ_BYTES_MAX: usize = 32 << 20;
 pub struct Line {
     /// The key, in a linearizable bucket.
     pub key: Key,
-    /// A write, an addition or a check. Or a read, if all lines are. The transaction sets the write id and the attempt.
+    /// A write, an addition to a counter, or a check. A line can be a read only if all lines are reads. The transaction
+    /// sets the write id and the attempt.
     pub operation: Operation,
 }
 
@@ -33,7 +37,7 @@ pub struct Line {
 pub struct TransactionRequest {
     /// Each key appears once.
     pub lines: Vec<Line>,
-    /// The [write id](rondo_storage::versions::Metadata::write_id). One that the client has chosen covers all lines.
+    /// The [write id](rondo_storage::versions::Metadata::write_id). If the client has chosen it, it covers all lines.
     pub id: NonZeroU64,
     /// What the client says about earlier attempts.
     pub attempt: Attempt,
@@ -44,7 +48,8 @@ pub struct TransactionRequest {
 /// The results of a transaction, in the order of its lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TransactionAnswer {
-    /// All lines hold, and have taken effect. `None` for a check, and for a key that has forgotten the receipt of its write.
+    /// All conditions were met, and the writes have taken effect. A result is `None` for a check, and for a key that
+    /// has discarded the receipt of its write.
     Written(Vec<Option<WriteAnswer>>),
     /// Like `Written`, but an earlier attempt of the client has committed.
     Replayed(Vec<Option<WriteAnswer>>),
@@ -60,11 +65,11 @@ pub enum TransactionAnswer {
 /// Why a transaction has failed.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TransactionFailure {
-    /// The line that has caused it, counted from 0.
+    /// The line that has caused the failure, counted from 0.
     pub line: Option<usize>,
     /// What was wrong.
     pub cause: Cause,
-    /// Whether the transaction may have taken effect. An outcome inside the cause is only that of one step.
+    /// Whether the transaction may have taken effect. An outcome inside the cause concerns only one call.
     pub outcome: Outcome,
 }
 
@@ -109,12 +114,13 @@ impl Line {
     }
 }
 
-impl Kind {
-    /// Tells for each line whether it lays an intent in the first attempt.
-    fn locks(self, cluster_version: ClusterVersion) -> impl Fn(&Line) -> bool {
-        move |line| match (self, &line.operation) {
+impl TransactionKind {
+    /// Whether this line locks its key with an intent in the first attempt.
+    fn locks_at_first(self, line: &Line, cluster_version: ClusterVersion) -> bool {
+        match (self, &line.operation) {
             (Self::Reads | Self::Checks, _) => false,
-            // Earlier releases let reads pass every undecided intent (N12).
+            // A check may stay unlocked only if reads wait for the transaction's intents (N12). Nodes of earlier
+            // releases let reads pass every undecided intent.
             (Self::Writes, Operation::Check(_)) => cluster_version < ClusterVersion::OPTIMISTIC_CHECKS,
             (Self::Writes, _) => true,
         }
@@ -125,72 +131,101 @@ impl TransactionRequest {
     /// Refuses a request that exceeds a limit, or whose lines do not go together.
     #[allow(clippy::result_large_err, reason = "a transaction fails only once")]
     pub fn check(&self) -> Result<(), TransactionFailure> {
-        let first = self.lines.first().ok_or(TransactionFailure::not_applied(None, Cause::NoLines))?;
-        let (mut keys, mut bytes) = (BTreeSet::new(), 0);
-        for (place, line) in self.lines.iter().enumerate() {
+        let Some(first) = self.lines.first() else {
+            return Err(TransactionFailure::not_applied(None, Cause::NoLines));
+        };
+
+        let mut keys = BTreeSet::new();
+        let mut bytes = 0;
+        for (number, line) in self.lines.iter().enumerate() {
+            let refuse = |cause| Err(TransactionFailure::not_applied(Some(number), cause));
+            if number >= LINES_MAX {
+                return refuse(Cause::TooManyLines);
+            }
+
             bytes += line.operation.change().map_or(0, Change::value_bytes);
-            let cause = match () {
-                () if place >= LINES_MAX => Cause::TooManyLines,
-                () if bytes > VALUE_BYTES_MAX => Cause::TooLarge,
-                () if !keys.insert(&line.key) => Cause::DuplicateKey,
-                () if line.reads() != first.reads() => Cause::MixedReads,
-                () => continue,
-            };
-            return Err(TransactionFailure::not_applied(Some(place), cause));
+            if bytes > VALUE_BYTES_MAX {
+                return refuse(Cause::TooLarge);
+            }
+
+            let is_new_key = keys.insert(&line.key);
+            if !is_new_key {
+                return refuse(Cause::DuplicateKey);
+            }
+
+            if line.reads() != first.reads() {
+                return refuse(Cause::MixedReads);
+            }
         }
         Ok(())
     }
 
     /// The keys that the first attempt locks.
     pub fn locked_keys(&self, cluster_version: ClusterVersion) -> Vec<Key> {
-        let locks = self.kind().locks(cluster_version);
-        self.lines.iter().filter(|line| locks(line)).map(|line| line.key.clone()).collect()
+        let kind = self.kind();
+        let locking = self.lines.iter().filter(|line| kind.locks_at_first(line, cluster_version));
+        locking.map(|line| line.key.clone()).collect()
     }
 
-    /// Whether it has a line that changes its key.
+    /// Whether the request has a line that changes its key.
     pub fn writes(&self) -> bool {
-        self.kind() == Kind::Writes
+        self.kind() == TransactionKind::Writes
     }
 
-    pub(super) fn kind(&self) -> Kind {
+    pub(super) fn kind(&self) -> TransactionKind {
         if self.lines.iter().all(Line::reads) {
-            return Kind::Reads;
+            return TransactionKind::Reads;
         }
+
         let only_checks = self.lines.iter().all(|line| matches!(line.operation, Operation::Check(_)));
-        if only_checks { Kind::Checks } else { Kind::Writes }
+        if only_checks { TransactionKind::Checks } else { TransactionKind::Writes }
     }
 
-    /// Returns the write id, and the lines in the order in which every transaction takes its keys.
+    /// Returns the write id, and an entry for each line. The entries are in the order in which every transaction locks
+    /// its keys.
     pub(super) fn into_entries(self, cluster_version: ClusterVersion) -> (u64, Vec<Entry>) {
-        // What writes nothing leaves no receipt, and may be repeated at any time. So no receipt may stop it either.
-        let (id, attempt) = match self.kind() {
-            Kind::Writes => (self.id.get(), self.attempt.clone()),
-            Kind::Reads | Kind::Checks => ((self.id.get() >> 1).max(1), Attempt::default()),
-        };
-        let locks = self.kind().locks(cluster_version);
-        let entry = |(place, line): (usize, Line)| {
-            let (locks, Line { key, operation }) = (locks(&line), line);
-            let mut operation = if operation.writes() { operation } else { Operation::check(None) };
-            let change = operation.change_mut().expect("invariant: a line is a write, an addition or a check");
-            change.metadata.write_id = id;
-            change.attempt = Attempt { guards_ttl: change.attempt.guards_ttl, ..attempt.clone() };
+        let kind = self.kind();
+        let mut write_id = self.id.get();
+        let mut attempt = self.attempt;
 
-            // If a power cut took an intent from a majority, half of the transaction would remain.
-            change.durability = Durability::Fsync;
+        // A transaction that writes nothing leaves no receipt, and may be retried at any time. No receipt may stop it
+        // either, so the shift clears the top bit, which marks an id that the client has chosen.
+        if kind != TransactionKind::Writes {
+            write_id = (write_id >> 1).max(1);
+            attempt = Attempt::default();
+        }
 
-            Entry {
-                line: place,
-                key,
-                operation,
+        let mut entries = Vec::with_capacity(self.lines.len());
+        for (number, line) in self.lines.into_iter().enumerate() {
+            let locks = kind.locks_at_first(&line, cluster_version);
+            entries.push(Entry {
+                line: number,
+                key: line.key,
+                operation: entry_operation(line.operation, write_id, &attempt),
                 locks,
-                held: None,
+                intent: None,
                 is_in_doubt: false,
                 observation: None,
                 written: None,
-            }
-        };
-        let mut entries = Vec::from_iter(self.lines.into_iter().enumerate().map(entry));
+            });
+        }
+
         entries.sort_by_key(|entry| entry.key.name());
-        (id, entries)
+        (write_id, entries)
     }
+}
+
+/// Turns the operation of a line into the one that is sent to the key's leader.
+fn entry_operation(operation: Operation, write_id: u64, attempt: &Attempt) -> Operation {
+    // If a read has to lock its key, it does so as a check without a condition.
+    let mut operation = if operation.writes() { operation } else { Operation::check(None) };
+
+    let change = operation.change_mut().expect("invariant: a line is a write, an addition or a check");
+    change.metadata.write_id = write_id;
+    change.attempt = Attempt { guards_ttl: change.attempt.guards_ttl, ..attempt.clone() };
+
+    // If a power cut took an intent from a majority, half of the transaction would remain.
+    change.durability = Durability::Fsync;
+
+    operation
 }

@@ -1,4 +1,15 @@
-//! What a request or a sweeper does about the intent of another transaction (N4 to N6), and how long it waits for its coordinator.
+//! What a request does when it meets the intent of another transaction on its key (N4 to N6).
+//!
+//! An intent locks its key, and the transaction's coordinator may have crashed. So any request can *resolve* the
+//! intent: it reads the transaction's primary, which records the decision, and then applies or removes the intent. If
+//! the primary stays undecided for too long, the request aborts it. Each node's sweeper does the same for intents that
+//! no request meets.
+//!
+//! The driver uses three types for this:
+//!
+//! - [`Obstacles`] tells whether a reply shows an intent that must be resolved.
+//! - [`Waiter`] decides how long to leave the intent to its coordinator.
+//! - [`Resolution`] makes the calls that resolve it.
 
 use std::time::Duration;
 
@@ -28,42 +39,77 @@ pub struct Obstacles {
     first: Option<Serial>,
 }
 
+/// What a read does about an intent on its key.
+enum ReadRule {
+    /// The value that was read is valid, whatever becomes of the intent.
+    Ignore,
+    /// The value is valid if the primary is still undecided.
+    AskPrimary,
+    /// The read must wait until the transaction is decided.
+    Wait,
+}
+
 impl Obstacles {
-    /// The obstacle in the next reply. `now_us` returns the time in µs since 1970.
+    /// The obstacle in the next reply, if there is one. `now_us` returns the time in µs since 1970.
     #[inline]
     pub fn find(&mut self, reply: &Reply, now_us: impl FnOnce() -> u64) -> Option<Obstacle> {
-        match reply {
-            Err(Failure::Locked(lock)) => Some(Obstacle { lock: Lock::clone(lock), may_pass: false }),
-            Ok(RegisterAnswer::Read(read)) => {
-                let intent = read.object.intent().filter(|intent| !intent.is_committed())?;
-                let expires_us = read.object.register()?.metadata.expires_us;
-                let may_pass = self.evaluate(intent, expires_us != 0 && expires_us <= now_us())?;
-                Some(Obstacle { lock: intent.lock.clone(), may_pass })
-            }
-            _ => None,
+        let read = match reply {
+            Ok(RegisterAnswer::Read(read)) => read,
+            Err(Failure::Locked(lock)) => return Some(Obstacle { lock: Lock::clone(lock), may_pass: false }),
+            _ => return None,
+        };
+
+        // The commit of a primary has already applied its version.
+        let intent = read.object.intent()?;
+        if intent.is_committed() {
+            return None;
+        }
+
+        let expires_us = read.object.register()?.metadata.expires_us;
+        let has_expired = expires_us != 0 && expires_us <= now_us();
+
+        match self.rule_for(intent, has_expired) {
+            ReadRule::Ignore => None,
+            ReadRule::AskPrimary => Some(Obstacle { lock: intent.lock.clone(), may_pass: true }),
+            ReadRule::Wait => Some(Obstacle { lock: intent.lock.clone(), may_pass: false }),
         }
     }
 
-    /// Whether a read may pass this intent if it is undecided. `None` if the read need not care about it.
-    fn evaluate(&mut self, intent: &Intent, has_expired: bool) -> Option<bool> {
-        let is_newer = *self.first.get_or_insert(intent.lock.serial) != intent.lock.serial;
+    /// `has_expired` is about the key's current value, which the intent would replace.
+    fn rule_for(&mut self, intent: &Intent, has_expired: bool) -> ReadRule {
+        let first = *self.first.get_or_insert(intent.lock.serial);
+
+        // The transaction may have evaluated its condition before the value expired. It must not commit after a client
+        // was told that the value is gone.
         if has_expired {
-            // The transaction may have judged the value while it lived. It must not commit after a client was told that it is gone.
-            return Some(false);
+            return ReadRule::Wait;
         }
-        if is_newer {
-            // The key had this value when the intent was laid, and the read had begun by then.
-            return None;
+
+        // A later intent was laid after the read began, and the key had this value at that time.
+        if intent.lock.serial != first {
+            return ReadRule::Ignore;
         }
-        if !intent.writes() || mutant("reads pass intents") {
-            return None;
+
+        if !intent.writes() {
+            return ReadRule::Ignore;
         }
-        if intent.blocks_reads && !mutant("reads pass validated checks") {
-            // Another client may have changed a checked key since, and so have come after this transaction (N12).
-            return Some(false);
+        if mutant("reads pass intents") {
+            return ReadRule::Ignore;
         }
-        // An undecided primary itself shows that the old value counts.
-        matches!(intent.lock.role, Role::Secondary(_)).then_some(true)
+
+        // The transaction has unlocked checks, so it takes effect when it validates them (N12). Since then, another
+        // client may have changed a checked key. That client comes after the transaction, and must not see the old
+        // value.
+        let ignores_checks = mutant("reads pass validated checks");
+        if intent.blocks_reads && !ignores_checks {
+            return ReadRule::Wait;
+        }
+
+        match intent.lock.role {
+            Role::Secondary(_) => ReadRule::AskPrimary,
+            // The intent is the undecided primary itself, which shows that the old value still counts.
+            Role::Undecided | Role::Committed(_) => ReadRule::Ignore,
+        }
     }
 }
 
@@ -72,9 +118,9 @@ impl Obstacles {
 pub enum Manner {
     /// Leave it to its coordinator.
     Patient,
-    /// Abort it if it is overdue, or has to yield (N13).
+    /// Abort it if it is overdue, or if it has a lower rank than a transaction with precedence (N13).
     AbortingBelow {
-        /// The time before which it must not have been laid, in µs since 1970.
+        /// A primary that was laid before this time is overdue. In µs since 1970.
         laid_us: u64,
         /// The lowest [attempt number](Intent::attempt) that is spared.
         attempt: u64,
@@ -86,7 +132,8 @@ pub enum Manner {
 /// How far a [`Resolution`] has come.
 #[derive(Clone, Debug)]
 pub enum Progress {
-    /// Make these calls, all at once and without regard to other intents. Their replies go to [`Resolution::on_replies`].
+    /// Make these calls, all at once and without regard to other intents. Their replies go to
+    /// [`Resolution::on_replies`].
     Ask(Vec<Call>),
     /// The transaction had not committed when its primary was asked.
     Undecided,
@@ -99,154 +146,225 @@ pub enum Progress {
 /// The state machine that resolves one intent.
 #[derive(Clone, Debug)]
 pub struct Resolution {
+    /// The intent that was met.
     id: IntentId,
     manner: Manner,
-    phase: Phase,
+    phase: ResolutionPhase,
     has_aborted: bool,
 }
 
 /// What the calls under way are for.
 #[derive(Clone, Debug)]
-enum Phase {
-    /// The intent is a secondary of this primary.
-    AbortingPrimary(IntentId),
-    /// The intent is this primary, or a secondary of it.
+enum ResolutionPhase {
+    /// This primary is read. The intent is the primary itself, or one of its secondaries.
     ReadingPrimary(IntentId),
-    /// The intent is the primary.
-    Aborting,
+    /// The intent is a secondary, and this primary of its transaction is aborted.
+    AbortingPrimary(IntentId),
+    /// The intent is the primary, and is aborted.
+    AbortingIntent,
+    /// The intent is a committed primary, whose secondaries are applied.
     ApplyingSecondaries,
     /// The intent is applied or removed.
-    Ending,
+    Finishing,
 }
 
 impl Resolution {
     /// Begins to resolve the intent that was met at this key.
     pub fn start(key: &Key, lock: &Lock, manner: Manner) -> (Self, Progress) {
         let id = IntentId { key: key.clone(), serial: lock.serial };
-        let (phase, progress) = match (&lock.role, manner) {
-            (Role::Undecided, Manner::Patient) => (Phase::Ending, Progress::Undecided),
-            (Role::Undecided, Manner::AbortingBelow { .. }) => (Phase::ReadingPrimary(id.clone()), read(&id)),
-            (Role::Undecided, Manner::Aborting) => (Phase::Aborting, take(&id, Action::Abort)),
-            (Role::Committed(secondaries), _) if secondaries.is_empty() => (Phase::Ending, take(&id, Action::Remove)),
-            (Role::Committed(secondaries), _) => {
-                let calls = secondaries.iter().map(|secondary| Call::step(secondary, 0, Action::Apply));
-                (Phase::ApplyingSecondaries, Progress::Ask(calls.collect()))
-            }
-            (Role::Secondary(_), _) if mutant("drops without asking") => (Phase::Ending, take(&id, Action::Remove)),
-            (Role::Secondary(primary), Manner::Patient | Manner::AbortingBelow { .. }) => {
-                (Phase::ReadingPrimary(primary.clone()), read(primary))
-            }
-            (Role::Secondary(primary), Manner::Aborting) => {
-                (Phase::AbortingPrimary(primary.clone()), take(primary, Action::Abort))
-            }
+        let mut resolution = Self { id, manner, phase: ResolutionPhase::Finishing, has_aborted: false };
+
+        let progress = match &lock.role {
+            Role::Undecided => resolution.start_at_undecided_primary(),
+            Role::Committed(secondaries) => resolution.start_at_committed_primary(secondaries),
+            Role::Secondary(primary) => resolution.start_at_secondary(primary),
         };
-        (Self { id, manner, phase, has_aborted: false }, progress)
+        (resolution, progress)
+    }
+
+    fn start_at_undecided_primary(&mut self) -> Progress {
+        match self.manner {
+            Manner::Patient => Progress::Undecided,
+            // The lock does not tell the primary's age or rank.
+            Manner::AbortingBelow { .. } => self.read_primary(self.id.clone()),
+            Manner::Aborting => {
+                self.phase = ResolutionPhase::AbortingIntent;
+                act_on(&self.id, Action::Abort)
+            }
+        }
+    }
+
+    /// A committed primary may be removed only when all of its secondaries are applied (N5).
+    fn start_at_committed_primary(&mut self, secondaries: &[IntentId]) -> Progress {
+        if secondaries.is_empty() {
+            return act_on(&self.id, Action::Remove);
+        }
+
+        self.phase = ResolutionPhase::ApplyingSecondaries;
+        let calls = secondaries.iter().map(|secondary| Call::on_intent(secondary, NO_REQUEST, Action::Apply));
+        Progress::Ask(calls.collect())
+    }
+
+    fn start_at_secondary(&mut self, primary: &IntentId) -> Progress {
+        if mutant("drops without asking") {
+            return act_on(&self.id, Action::Remove);
+        }
+
+        match self.manner {
+            Manner::Patient | Manner::AbortingBelow { .. } => self.read_primary(primary.clone()),
+            Manner::Aborting => {
+                self.phase = ResolutionPhase::AbortingPrimary(primary.clone());
+                act_on(primary, Action::Abort)
+            }
+        }
+    }
+
+    fn read_primary(&mut self, primary: IntentId) -> Progress {
+        let call = Call { generation: Some(primary.serial.generation), ..Call::new(&primary.key, Operation::Read) };
+        self.phase = ResolutionPhase::ReadingPrimary(primary);
+        Progress::Ask(vec![call])
     }
 
     /// Handles the replies to the last calls.
     pub fn on_replies(&mut self, replies: &[Reply]) -> Progress {
-        let Some(Ok(answer)) = replies.first().filter(|_| replies.iter().all(Result::is_ok)) else {
+        if replies.iter().any(Result::is_err) {
             return Progress::Failed;
-        };
+        }
+        let Some(Ok(answer)) = replies.first() else { return Progress::Failed };
+
+        let was_aborting = matches!(self.phase, ResolutionPhase::AbortingIntent | ResolutionPhase::AbortingPrimary(_));
         let is_removed = matches!(answer, RegisterAnswer::Intent(IntentAnswer::Removed));
-        if is_removed && matches!(self.phase, Phase::Aborting | Phase::AbortingPrimary(_)) {
+        if was_aborting && is_removed {
             reached("primaries aborted");
             self.has_aborted = true;
         }
-        match std::mem::replace(&mut self.phase, Phase::Ending) {
-            Phase::AbortingPrimary(_) if is_removed => take(&self.id, Action::Remove),
-            Phase::AbortingPrimary(primary) => {
-                self.phase = Phase::ReadingPrimary(primary.clone());
-                read(&primary)
-            }
-            Phase::ReadingPrimary(primary) => self.follow(&primary, answer),
-            Phase::ApplyingSecondaries => take(&self.id, Action::Remove),
-            Phase::Aborting | Phase::Ending => Progress::Resolved,
+
+        match std::mem::replace(&mut self.phase, ResolutionPhase::Finishing) {
+            ResolutionPhase::AbortingPrimary(_) if is_removed => act_on(&self.id, Action::Remove),
+            // The abort has found no undecided primary, so the transaction may have committed.
+            ResolutionPhase::AbortingPrimary(primary) => self.read_primary(primary),
+            ResolutionPhase::ReadingPrimary(primary) => self.on_primary_read(&primary, answer),
+            ResolutionPhase::ApplyingSecondaries => act_on(&self.id, Action::Remove),
+            ResolutionPhase::AbortingIntent | ResolutionPhase::Finishing => Progress::Resolved,
         }
     }
 
-    /// Whether it has aborted a transaction.
+    /// Whether this resolution has aborted a transaction.
     pub fn has_aborted(&self) -> bool {
         self.has_aborted
     }
 
-    /// Gives the intent the fate that the read of its primary shows (N4).
-    fn follow(&mut self, primary: &IntentId, answer: &RegisterAnswer) -> Progress {
-        let intent = match answer {
+    /// Applies the intent if its primary is committed and lists it, and removes it if the primary is gone or does not
+    /// list it (N4).
+    fn on_primary_read(&mut self, primary: &IntentId, answer: &RegisterAnswer) -> Progress {
+        let primary_intent = match answer {
+            // An intent with another serial is not this primary, which is therefore gone.
             RegisterAnswer::Read(read) => read.object.intent().filter(|intent| intent.lock.serial == primary.serial),
             RegisterAnswer::Intent(IntentAnswer::Gone) => None,
             RegisterAnswer::Intent(_) | RegisterAnswer::Written { .. } => return Progress::Failed,
         };
-        let is_primary = *primary == self.id;
-        let must_go = match (self.manner, intent) {
-            (Manner::AbortingBelow { laid_us, attempt }, Some(it)) => {
-                it.receipt.at_us < laid_us || it.attempt < attempt
-            }
-            _ => false,
-        };
-        match intent.map(|intent| &intent.lock.role) {
-            Some(Role::Undecided) if must_go => {
-                self.phase = if is_primary { Phase::Aborting } else { Phase::AbortingPrimary(primary.clone()) };
-                take(primary, Action::Abort)
-            }
-            Some(Role::Undecided) => Progress::Undecided,
-            _ if is_primary => Progress::Resolved,
-            Some(Role::Committed(secondaries))
-                if secondaries.contains(&self.id) || mutant("applies unlisted intents") =>
-            {
-                take(&self.id, Action::Apply)
-            }
-            // If the primary was released, the secondary had been applied before (N5), and the removal does nothing.
-            Some(Role::Committed(_) | Role::Secondary(_)) | None => take(&self.id, Action::Remove),
+
+        if let Some(intent) = primary_intent
+            && matches!(intent.lock.role, Role::Undecided)
+        {
+            return self.on_undecided_primary(primary, intent);
         }
+
+        // The intent that was met is the primary itself, and it has been committed or removed since.
+        if *primary == self.id {
+            return Progress::Resolved;
+        }
+
+        if let Some(intent) = primary_intent
+            && let Role::Committed(secondaries) = &intent.lock.role
+        {
+            if mutant("applies unlisted intents") {
+                return act_on(&self.id, Action::Apply);
+            }
+            if secondaries.contains(&self.id) {
+                return act_on(&self.id, Action::Apply);
+            }
+        }
+
+        // If the primary is gone because it was released, the secondary had been applied before (N5). The removal then
+        // does nothing.
+        act_on(&self.id, Action::Remove)
+    }
+
+    fn on_undecided_primary(&mut self, primary: &IntentId, intent: &Intent) -> Progress {
+        let Manner::AbortingBelow { laid_us, attempt } = self.manner else { return Progress::Undecided };
+        let is_overdue = intent.receipt.at_us < laid_us;
+        let has_lower_rank = intent.attempt < attempt;
+        if !is_overdue && !has_lower_rank {
+            return Progress::Undecided;
+        }
+
+        self.phase = if *primary == self.id {
+            ResolutionPhase::AbortingIntent
+        } else {
+            ResolutionPhase::AbortingPrimary(primary.clone())
+        };
+        act_on(primary, Action::Abort)
     }
 }
 
-fn take(id: &IntentId, action: Action) -> Progress {
-    Progress::Ask(vec![Call::step(id, 0, action)])
-}
+/// Stands for the transaction's write id in a call whose sender does not need the result of the write.
+const NO_REQUEST: u64 = 0;
 
-fn read(primary: &IntentId) -> Progress {
-    Progress::Ask(vec![Call {
-        generation: Some(primary.serial.generation),
-        ..Call::new(&primary.key, Operation::Read)
-    }])
+fn act_on(id: &IntentId, action: Action) -> Progress {
+    Progress::Ask(vec![Call::on_intent(id, NO_REQUEST, action)])
 }
 
 /// The timers of a request that waits for the transactions on its key.
 ///
-/// A primary is aborted once it is as old as the patience. Its age counts from when it was laid, so a request that meets many
-/// intents of a dead coordinator waits only once. If the clocks understate that age, the time for which it was watched counts.
+/// A primary is aborted once it is as old as the waiter's *patience*. Its age counts from when it was laid, so a
+/// request that meets many intents of a dead coordinator waits only once. In case the clocks understate that age, the
+/// primary is also aborted once this request has watched it for that long.
 #[derive(Clone, Debug)]
 pub struct Waiter {
     patience: Duration,
     /// See [`Call::precedence`].
     precedence: Option<u64>,
-    /// The primary of the last intent that was met, and since when.
-    met: Option<(IntentId, Now)>,
-    /// The pauses since then.
+    /// The primary of the last intent that was met, and when its transaction was first met.
+    watched: Option<(IntentId, Now)>,
+    /// The number of pauses since then.
     pauses: u32,
 }
 
 impl Waiter {
     const PAUSE_STEP: Duration = Duration::from_millis(2);
     const PAUSE_MAX: Duration = Duration::from_millis(50);
+    /// A pause is a random number of these parts of its longest length.
+    const PAUSE_PARTS: u32 = 1_024;
 
-    /// For how long a primary may be undecided before others abort it. `round_trip` is that to the farthest member, and `pace` the
-    /// [pace](crate::pace) of the nodes. If all are slow, transactions must not abort each other for ever.
+    const PATIENCE_MIN: Duration = Duration::from_secs(1);
+    /// The patience grows by this many round trips.
+    const PATIENCE_ROUND_TRIPS: u32 = 12;
+    /// The patience grows by this multiple of the pace, counting a pace of at most `PACE_COUNTED_MAX`.
+    const PATIENCE_PACES: u32 = 6;
+    const PACE_COUNTED_MAX: Duration = Duration::from_secs(1);
+    /// A request is [late](Self::is_late) after the patience divided by this number.
+    const LATE_DIVISOR: u32 = 20;
+
+    /// For how long a primary may be undecided before others abort it.
+    ///
+    /// `round_trip` is the round trip to the farthest member, and `pace` is the [pace](crate::pace) of the nodes. The
+    /// pace counts so that transactions do not abort each other for ever if all nodes are slow.
     pub fn patience(round_trip: Duration, pace: Duration) -> Duration {
-        Duration::from_secs(1) + 12 * round_trip + 6 * pace.min(Duration::from_secs(1))
+        let for_distance = Self::PATIENCE_ROUND_TRIPS * round_trip;
+        let for_slow_nodes = Self::PATIENCE_PACES * pace.min(Self::PACE_COUNTED_MAX);
+        Self::PATIENCE_MIN + for_distance + for_slow_nodes
     }
 
     /// A waiter with this [patience](Self::patience).
     pub fn new(patience: Duration, precedence: Option<u64>) -> Self {
-        Self { patience, precedence, met: None, pauses: 0 }
+        Self { patience, precedence, watched: None, pauses: 0 }
     }
 
-    /// Whether a request that began to wait or to work at this time should no longer rely on other coordinators. One with
-    /// precedence never does.
+    /// Whether a request that began to wait or to work at `began` should no longer rely on other coordinators to remove
+    /// their intents. A request with precedence never relies on them.
     pub fn is_late(&self, began: Now, now: Now) -> bool {
-        self.precedence.is_some() || now.saturating_sub(began) >= self.patience / 20
+        self.precedence.is_some() || now.saturating_sub(began) >= self.patience / Self::LATE_DIVISOR
     }
 
     /// The manner that aborts a primary which is older than the patience, or over which the request has precedence.
@@ -255,30 +373,44 @@ impl Waiter {
         if mutant("waits anew for each intent") {
             return Manner::Patient;
         }
+
         let laid_us = wall_us.saturating_sub(self.patience.as_micros() as u64);
         Manner::AbortingBelow { laid_us, attempt: self.precedence.unwrap_or(0) }
     }
 
-    /// How to resolve an intent that was met now. `None`: not yet, because its coordinator is most likely about to do so.
+    /// How to resolve an intent that was met now. Returns `None` if the request should only wait, because the intent's
+    /// coordinator is most likely about to resolve it.
     pub fn meet(&mut self, key: &Key, lock: &Lock, now: Now, wall_us: u64) -> Option<Manner> {
         let primary = match &lock.role {
             Role::Secondary(primary) => primary.clone(),
             Role::Undecided | Role::Committed(_) => IntentId { key: key.clone(), serial: lock.serial },
         };
-        if self.met.take_if(|(known, _)| *known != primary).is_some() {
+
+        // If another transaction holds the key by now, the wait starts again.
+        if let Some((watched, _)) = &self.watched
+            && *watched != primary
+        {
+            self.watched = None;
             self.pauses = 0;
         }
-        let since = self.met.get_or_insert((primary, now)).1;
+        let (_, since) = *self.watched.get_or_insert((primary, now));
+
         if now.saturating_sub(since) >= self.patience {
             return Some(Manner::Aborting);
         }
-        self.is_late(since, now).then(|| self.by_age(wall_us))
+        if self.is_late(since, now) {
+            return Some(self.by_age(wall_us));
+        }
+        None
     }
 
-    /// The next pause. Pauses grow while one transaction holds the key, and vary so that waiters do not come back together.
+    /// The next pause. Pauses grow while one transaction holds the key, and vary so that waiters do not return
+    /// together.
     pub fn pause(&mut self, random: u64) -> Duration {
         self.pauses += 1;
+
         let longest = (Self::PAUSE_STEP * self.pauses).min(Self::PAUSE_MAX);
-        longest * (1 + random % 1_024) as u32 / 1_024
+        let parts = 1 + random % u64::from(Self::PAUSE_PARTS);
+        longest * parts as u32 / Self::PAUSE_PARTS
     }
 }

@@ -1,7 +1,10 @@
-//! Finds out whether an earlier attempt of the request has committed (N8).
+//! Finds out whether some attempt of a transaction has already committed, so that it commits only once (N8).
 //!
-//! A commit leaves a receipt on every written key. A busy key forgets it within moments, but the key of an order or a job keeps it.
-//! So each written key is asked, and any one that remembers far enough back decides.
+//! A commit leaves a receipt on every written key. A busy key forgets its receipts within moments, but the key of an
+//! order or a job keeps them. So every written key is asked, and any key that remembers far enough back decides: if it
+//! has the receipt, the transaction has committed, and otherwise the request is *new*.
+//!
+//! If the transaction has committed, its results are *recalled* from the receipts, and the client gets them again.
 
 use rondo_ring::ClusterVersion;
 use rondo_simulation::reached;
@@ -10,8 +13,8 @@ use rondo_storage::versions::Metadata;
 use rondo_storage::versions::intent::{Action, IntentAnswer, IntentId, Prepare, Purpose, Serial};
 
 use super::{
-    Call, Entry, Kind, Moment, Phase, Reply, Sequel, Transaction, TransactionAnswer, TransactionFailure,
-    TransactionStep,
+    AfterRemoval, Call, Entry, Moment, Reply, Transaction, TransactionAnswer, TransactionFailure, TransactionKind,
+    TransactionPhase, TransactionStep,
 };
 use crate::answer::{Failure, Outcome};
 use crate::register::RegisterAnswer;
@@ -25,99 +28,127 @@ pub(super) enum Committer {
     Earlier,
 }
 
-/// Whether any reply is this answer.
-pub(super) fn any_is(replies: &[(usize, Reply)], wanted: IntentAnswer) -> bool {
+pub(super) fn any_reply_is(replies: &[(usize, Reply)], wanted: IntentAnswer) -> bool {
     replies.iter().any(|(_, reply)| matches!(reply, Ok(RegisterAnswer::Intent(answer)) if *answer == wanted))
 }
 
 impl Transaction {
-    /// Whether all nodes can tell what a key remembers. At cluster version 9, the primary alone decides.
+    /// Whether all nodes can tell what a key remembers. At cluster version 9, the primary alone decides on a retry.
     pub(super) fn can_ask_any_key(&self) -> bool {
         self.terms.cluster_version >= ClusterVersion::OPTIMISTIC_CHECKS
     }
 
-    /// Whether the client may have sent the request before, and keys can be asked about that.
+    /// Whether the client may have sent the request before, and the keys can be asked about that.
     pub(super) fn may_be_retry(&self) -> bool {
-        self.kind == Kind::Writes && Metadata::is_chosen_by_client(self.id) && self.can_ask_any_key()
+        let leaves_receipts = self.kind == TransactionKind::Writes;
+        leaves_receipts && Metadata::is_chosen_by_client(self.write_id) && self.can_ask_any_key()
     }
 
-    /// Whether the intents of this attempt show that no other attempt has committed.
+    /// Whether it is certain that no other attempt has committed.
     pub(super) fn is_known_to_be_new(&self) -> bool {
-        let is_witness = |entry: &Entry| entry.writes() && entry.held.is_some() && !entry.is_in_doubt;
-        !self.may_be_retry() || self.entries.iter().any(is_witness)
+        if !self.may_be_retry() {
+            return true;
+        }
+
+        // A key takes an intent only if it has no receipt. That is proof, unless the key may have forgotten the
+        // receipt.
+        self.entries.iter().any(|entry| entry.writes() && entry.intent.is_some() && !entry.is_in_doubt)
     }
 
-    /// The failure of a request that all written keys may have forgotten. It names the first of them.
+    /// The failure of a request that all written keys may have forgotten. It names the first line that writes.
     pub(super) fn forgotten(&self) -> TransactionFailure {
         reached("forgotten transactions");
-        let first = self.entries_where(Entry::writes).into_iter().min_by_key(|&entry| self.entries[entry].line);
+
+        let writes = self.entries_where(Entry::writes);
+        let first = writes.into_iter().min_by_key(|&entry| self.entries[entry].line);
         let first = first.expect("invariant: only a transaction that writes leaves receipts");
         self.failure(first, Err(Failure::OutcomeForgotten), Outcome::Unknown)
     }
 
-    /// Asks a written key whether the request has committed since the time that `attempt` names.
-    pub(super) fn question(&self, entry: usize, attempt: Attempt) -> Call {
+    /// The call that asks a written key whether the request has committed since the time that `attempt` names.
+    pub(super) fn receipt_call(&self, entry: usize, attempt: Attempt) -> Call {
+        // The line is an empty check, which only carries the write id and the times.
         let mut line = Operation::check(None);
         let change = line.change_mut().expect("invariant: a check has a change");
-        (change.metadata.write_id, change.attempt) = (self.id, attempt);
+        change.metadata.write_id = self.write_id;
+        change.attempt = attempt;
+
         let recall = Prepare { line, attempt: self.attempt, primary: None, purpose: Purpose::Recall };
         Call { waits: true, ..Call::new(&self.entries[entry].key, Operation::Prepare(Box::new(recall))) }
     }
 
-    /// Asks the written keys about a commit whose primary is gone without a receipt, which may have been forgotten.
-    pub(super) fn doubt(&mut self, failure: TransactionFailure, moment: Moment) -> TransactionStep {
-        let witnesses = self.entries_where(|entry| entry.writes() && self.can_ask_any_key());
-        if witnesses.is_empty() {
-            return self.on_doubted(&[], failure, moment);
+    /// Asks the written keys whether this attempt's commit has taken effect. The primary is gone, and its key has no
+    /// receipt but may have forgotten one. If no key knows, the client gets `failure`.
+    pub(super) fn look_for_commit_receipts(&mut self, failure: TransactionFailure, moment: Moment) -> TransactionStep {
+        let writes = self.entries_where(Entry::writes);
+        if writes.is_empty() || !self.can_ask_any_key() {
+            return self.remove_secondaries_and_answer(Err(failure), moment);
         }
-        self.ask(Phase::Doubting(failure), witnesses, |this, entry| {
-            let own = &this.entries[entry].change().attempt;
-            let question = this.question(entry, Attempt { is_repeated: true, since_us: own.asked_us, ..own.clone() });
-            // If the generation of the intent has ended, so has the receipt.
-            Call { generation: Some(this.id_of(entry).serial.generation), was_attempted: true, ..question }
-        })
+
+        self.call_each(TransactionPhase::Doubting(failure), writes, Self::commit_receipt_call)
     }
 
-    /// The primary is gone, so no intent that is left counts.
-    pub(super) fn on_doubted(
+    fn commit_receipt_call(&self, entry: usize) -> Call {
+        // The key only has to remember back to when this coordinator got the request.
+        let own = &self.entries[entry].change().attempt;
+        let attempt = Attempt { is_repeated: true, since_us: own.asked_us, ..own.clone() };
+
+        let mut call = self.receipt_call(entry, attempt);
+        call.was_attempted = true;
+
+        // If the bucket generation of the intent has ended, the receipt is gone with it.
+        call.generation = Some(self.intent_id(entry).serial.generation);
+        call
+    }
+
+    /// Handles what the written keys know of the commit. The primary is gone, so any intent that is left does not
+    /// count, and is removed in every case.
+    pub(super) fn on_commit_receipts(
         &mut self,
         replies: &[(usize, Reply)],
         failure: TransactionFailure,
         moment: Moment,
     ) -> TransactionStep {
-        if any_is(replies, IntentAnswer::Repeated) {
-            self.remove_secondaries(Sequel::Recall(Committer::This), moment)
-        } else if any_is(replies, IntentAnswer::New) {
-            self.remove_secondaries(Sequel::BeginAgain, moment)
+        if any_reply_is(replies, IntentAnswer::Repeated) {
+            self.remove_secondaries(AfterRemoval::Recall(Committer::This), moment)
+        } else if any_reply_is(replies, IntentAnswer::New) {
+            self.remove_secondaries(AfterRemoval::BeginAgain, moment)
         } else {
-            self.remove_secondaries(Sequel::End, moment).after(Err(failure))
+            self.remove_secondaries_and_answer(Err(failure), moment)
         }
     }
 
-    /// Collects the results of a transaction that has committed. Each key answers once its line is applied (N5).
+    /// Collects the results of a transaction that has committed. Each key replies once its line is applied (N5).
     pub(super) fn recall(&mut self, committer: Committer) -> TransactionStep {
         let writes = self.entries_where(Entry::writes);
         if writes.is_empty() {
             return self.on_recalled(Vec::new(), committer);
         }
-        self.ask(Phase::Recalling(committer), writes, |this, entry| {
-            let id = IntentId { key: this.entries[entry].key.clone(), serial: Serial::default() };
-            Call { generation: None, waits: true, ..Call::step(&id, this.id, Action::Recall) }
-        })
+
+        self.call_each(TransactionPhase::Recalling(committer), writes, Self::recall_call)
     }
 
-    /// The transaction has taken effect, whether or not its keys still know their results.
+    fn recall_call(&self, entry: usize) -> Call {
+        // The call is about a receipt, so it names no real intent.
+        let id = IntentId { key: self.entries[entry].key.clone(), serial: Serial::default() };
+        Call { generation: None, waits: true, ..Call::on_intent(&id, self.write_id, Action::Recall) }
+    }
+
+    /// Answers the client. The transaction has taken effect, whether or not its keys still know their results.
     pub(super) fn on_recalled(&mut self, replies: Vec<(usize, Reply)>, committer: Committer) -> TransactionStep {
         for (entry, reply) in replies {
+            // The line may not be applied yet. A listing could then lack it, so this is not a success (N5).
             if reply.is_err() {
-                // A listing could lack this line, so it is no success yet (N5).
-                return TransactionStep::last(Err(self.failure(entry, reply, Outcome::Unknown)));
+                let failure = self.failure(entry, reply, Outcome::Unknown);
+                return TransactionStep::last(Err(failure));
             }
             self.note_result(entry, reply);
         }
-        TransactionStep::last(Ok(match committer {
+
+        let answer = match committer {
             Committer::This => TransactionAnswer::Written(self.results()),
             Committer::Earlier => TransactionAnswer::Replayed(self.results()),
-        }))
+        };
+        TransactionStep::last(Ok(answer))
     }
 }
