@@ -1,30 +1,35 @@
 //! A listing, from the client's request to its page of keys (C8; docs/decisions/0007-listings.md).
 //!
-//! Each node that is asked streams the keys that it holds of some partitions, in order, page by page. Every
-//! partition is requested from as many replicas as R needs. The streams are merged, and a key is decided once R replicas of
-//! its partition have reported everything up to it. Keys beyond the end of the shortest page that is needed wait for
-//! the next page of that stream. If a replica is slow, another replica of its partitions is asked in addition, for the
-//! keys that are not decided yet.
+//! [`List`] is the state machine. The driver in `node/server` carries out its [actions](ListAction), and feeds the
+//! results back as [events](ListEvent).
+//!
+//! Every partition is requested from as many replicas as R needs (`cover.rs`, `asking.rs`). Each node that is asked
+//! provides a *stream*: the keys that it holds of some partitions, in order, page by page (`stream.rs`). The streams
+//! are merged, and a key is *decided* once R replicas of its partition have reported everything up to it
+//! (`deciding.rs`). Keys beyond the end of the shortest page that is needed wait for the next page of that stream. If a
+//! replica is slow, another replica of its partitions is asked as well, for the keys that are not decided yet.
 //!
 //! Replicas send a summary of each object, in which lengths replace the values. So replicas that differ can be merged
 //! without another request.
 //!
-//! Pages have no deleted keys, so those cost nothing. If only some replicas report a key, the others may have deleted it,
-//! and are asked for what they hold of it.
+//! Pages have no deleted keys, so those cost nothing. If only some replicas report a key, the others may have deleted
+//! it, and are asked for what they hold of it.
 //!
-//! A folder is shown if one of its keys is. So a replica sends only the first key of a folder that has a value there. If
-//! that key turns out to be deleted, the replica is asked for the following ones.
+//! With a delimiter, keys that share a prefix up to the delimiter are shown as one *folder*. A folder is shown if one
+//! of its keys would be. So a replica sends only the first key of a folder that has a value there. If that key turns
+//! out to be deleted, the replica is asked for the following ones.
 //!
-//! A query of an index is the same listing over positions in that index instead of keys. A replica that reports nothing at a
-//! position may hold the key with another value, so it is asked in the same way. Writes move keys from one position to another,
-//! so the hits are collected and sorted in a [`Ranking`] (docs/decisions/0091-indexes.md).
+//! A *query* of a secondary index is the same listing over *positions* in that index instead of keys. A position
+//! consists of the indexed values, followed by the key. A replica that reports nothing at a position may hold the key
+//! with another value, so it is asked in the same way. Writes move keys from one position to another, so the *hits*
+//! (the keys that match) are collected and sorted in a [`Ranking`] (docs/decisions/0091-indexes.md).
 //!
-//! A listing within a group of keys covers only its partition. Its pages can have the values too, so that a dump needs no
-//! further round trip (docs/decisions/0100-groups.md). In a sloppy quorum, the hints of a fallback are the stream of a replica that
-//! fails or stays silent.
+//! A listing within a group of keys covers only the group's partition. Its pages can have the values too, so that a
+//! dump needs no further round trip (docs/decisions/0100-groups.md). In a sloppy quorum, the hints of a fallback stand
+//! in for the stream of a replica that fails or stays silent.
 //!
-//! A replica refuses a page if one of its partitions has other replicas than the listing knows. The listing then continues
-//! with the replicas of the newest topology, after the last key that is decided (C15).
+//! A replica refuses a page if one of its partitions has other replicas than the listing knows. The listing then
+//! continues with the replicas of the newest topology, after the last key that is decided (C15).
 
 mod asking;
 mod cover;
@@ -38,7 +43,7 @@ mod stream;
 
 use std::sync::Arc;
 
-use rondo_ring::{Epoch, NodeId, View};
+use rondo_ring::{Epoch, NodeId, PartitionSet, View};
 use rondo_storage::store::{IndexState, ListPage, Selection};
 use smallvec::SmallVec;
 
@@ -47,9 +52,9 @@ use crate::answer::{Failure, Outcome};
 use crate::message::ListQuery;
 use crate::options::CoordinatorOptions;
 use crate::quorum::{Decision, Quorum};
-use asking::asked_of_replicas;
-use cover::{Cover, GroupId};
-use digests::Comparison;
+use asking::selection_for_replicas;
+use cover::{Cover, SectionId};
+use digests::DigestComparison;
 use position::Position;
 pub use ranking::QueryProgress;
 use ranking::Ranking;
@@ -59,7 +64,7 @@ use stream::ReplicaStream;
 /// The pause before a page is requested again, if this node does not know yet that the partitions have other replicas.
 const PAUSE: Now = Now::from_millis(20);
 /// The maximum number of rows read for one answer, including those of deleted keys. After that the answer may be short.
-const KEYS_MAX: usize = 50_000;
+const ROWS_READ_MAX: usize = 50_000;
 
 /// A task for the driver.
 #[derive(Clone, Debug)]
@@ -118,26 +123,30 @@ pub type ListActions = SmallVec<ListAction, 4>;
 pub struct List {
     request: ListRequest,
     options: CoordinatorOptions,
-    /// The view at the beginning, for the distances.
+    /// The view when the listing began. It gives the distances to the other nodes.
     view: Arc<View>,
+    /// Which replicas are asked for which partitions.
     cover: Cover,
+    /// Streams are never removed, so an index identifies one.
     streams: Vec<ReplicaStream>,
-    comparison: Option<Comparison>,
+    comparison: Option<DigestComparison>,
     /// Every key up to here is decided. A query can [go back](Self::go_back_for).
     decided: Position,
-    /// What the replicas are asked for. It can select more than the request.
-    asked: Selection,
+    /// What the replicas are asked for. It can select more than the request does.
+    replica_selection: Selection,
     /// The keys and folders so far. `next` is the position after the last one.
     found: ListAnswer,
-    /// Whether more have been found than fit into the answer.
+    /// Whether more keys and folders have been found than fit into the answer.
     has_surplus: bool,
     /// In a query: the hits. They enter `found` in the end.
     ranking: Option<Ranking>,
+    /// The size of the envelopes in `found`.
     envelopes_bytes: usize,
-    keys: usize,
-    /// The lowest percentage that a replica has built of the index, if one has not finished.
-    built: Option<u8>,
-    /// Whether a replica has lost its vote because it does not remember the beginning of the query.
+    /// The number of rows in all pages so far.
+    rows_read: usize,
+    /// If replicas are still building the index: the lowest percentage that one of them has reported.
+    index_built_percent: Option<u8>,
+    /// Whether a replica has lost its vote because it no longer knows which keys have moved since the query began.
     is_too_old: bool,
     /// Whether a fallback has sent a page.
     is_sloppy: bool,
@@ -152,18 +161,19 @@ impl List {
         options: &CoordinatorOptions,
         now: Now,
     ) -> (Self, ListActions) {
+        let is_query = request.selection.search.is_some();
         let mut list = Self {
             cover: Cover::new(view, &request),
             streams: Vec::new(),
             comparison: None,
             decided: request.beginning(),
-            asked: asked_of_replicas(&request, view),
+            replica_selection: selection_for_replicas(&request, view),
             found: ListAnswer::default(),
             has_surplus: false,
-            ranking: request.selection.search.is_some().then(|| Ranking::new(&request)),
+            ranking: if is_query { Some(Ranking::new(&request)) } else { None },
             envelopes_bytes: 0,
-            keys: 0,
-            built: None,
+            rows_read: 0,
+            index_built_percent: None,
             is_too_old: false,
             is_sloppy: false,
             answered: false,
@@ -171,6 +181,7 @@ impl List {
             view: view.clone(),
             request,
         };
+
         let mut actions = ListActions::new();
         list.advance(now, &mut actions);
         list.ask_for_digests(&mut actions);
@@ -183,6 +194,7 @@ impl List {
         if self.answered {
             return actions;
         }
+
         match event {
             ListEvent::Page { stream, page } => {
                 self.keep_for_digests(stream, page.as_deref());
@@ -193,13 +205,14 @@ impl List {
             ListEvent::Wake if now >= self.request.deadline => self.time_out(&mut actions),
             ListEvent::Wake => self.hedge(now),
         }
+
         self.compare_digests(now);
         self.advance(now, &mut actions);
         actions
     }
 
-    /// Returns the epoch that the driver sends with every request of this listing. It changes when the listing continues
-    /// with other replicas.
+    /// Returns the epoch that the driver sends with every request of this listing. It changes when the listing
+    /// continues with other replicas.
     pub fn planned(&self) -> Epoch {
         self.cover.epoch()
     }
@@ -209,15 +222,13 @@ impl List {
         self.answered
     }
 
+    /// Takes the next page of the stream with this index. Without a page, the stream fails.
     fn on_page(&mut self, index: usize, page: Option<ListPage>, now: Now) {
         let Some(pending) = self.streams.get(index).and_then(|stream| stream.pending.as_ref()) else { return };
         let Some(page) = page else { return self.fail_stream(index) };
 
-        // The page was read before now, so it has looked back far enough if that reaches from now to the required time (X7).
-        if let (Some(since), Some(departed)) = (pending.must_know_since, &page.departed)
-            && departed.looked_back.saturating_add(since) < now
-        {
-            // No page looks back far enough after the deadline. The wake-up answers with the hits so far.
+        if pending.may_miss_moved_keys(&page, now) {
+            // After the deadline no page looks back far enough. The wake-up answers with the hits so far.
             if now >= self.request.deadline {
                 return;
             }
@@ -225,55 +236,76 @@ impl List {
             return self.fail_stream(index);
         }
 
-        match page.index {
-            Some(IndexState::Building(percent)) => self.built = Some(self.built.map_or(percent, |it| it.min(percent))),
-            Some(IndexState::Ready { has_skipped }) => self.found.has_skipped |= has_skipped,
-            None => {}
-        }
+        self.note_index_state(&page);
 
         let rows = page.rows.len();
         let stream = &mut self.streams[index];
-        let Some(lost) = stream.on_page(page, &self.request.bucket, &self.request.selection) else {
+        let Some(untrusted) = stream.on_page(page, &self.request.bucket, &self.request.selection) else {
             return self.fail_stream(index);
         };
-        self.keys += rows;
+        self.rows_read += rows;
         self.is_sloppy |= stream.is_fallback;
 
         self.go_back_for(index);
         self.streams[index].skip(&self.decided);
-        if !lost.is_empty() {
-            self.drop_partitions(index, &lost);
+        if !untrusted.is_empty() {
+            self.drop_partitions(index, &untrusted);
+        }
+    }
+
+    fn note_index_state(&mut self, page: &ListPage) {
+        match page.index {
+            Some(IndexState::Building(percent)) => {
+                let lowest = self.index_built_percent.get_or_insert(percent);
+                *lowest = percent.min(*lowest);
+            }
+            Some(IndexState::Ready { has_skipped }) => self.found.has_skipped |= has_skipped,
+            None => {}
         }
     }
 
     fn fail_stream(&mut self, index: usize) {
         let stream = &mut self.streams[index];
         stream.fail();
-        self.cover.fail(stream.node, &stream.groups);
+        self.cover.fail(stream.node, &stream.sections);
     }
 
-    /// Covers the partitions anew if this node knows a newer topology by now. Otherwise the page is requested again after
-    /// a pause.
+    /// Handles a node's refusal because a partition has moved.
     fn on_moved(&mut self, index: usize, view: &Arc<View>, now: Now) {
         self.keep_for_digests(index, None);
-        let Some(stream) = self.streams.get_mut(index).filter(|stream| stream.pending.is_some()) else { return };
-        if view.topology().epoch() > self.cover.epoch() {
-            self.streams.iter_mut().for_each(ReplicaStream::fail);
-            self.cover = Cover::new(view, &self.request);
-        } else {
+
+        let Some(stream) = self.streams.get_mut(index) else { return };
+        if stream.pending.is_none() {
+            return;
+        }
+
+        // This node does not know the newer topology yet, so it requests the page again after a pause.
+        if view.topology().epoch() <= self.cover.epoch() {
             stream.pending = None;
             stream.ask_from = now + PAUSE;
+            return;
         }
+
+        // All streams are replaced, and the new ones continue after the keys that are decided.
+        for stream in &mut self.streams {
+            stream.fail();
+        }
+        self.cover = Cover::new(view, &self.request);
     }
 
-    /// Handles partitions on which the stream's replica does not vote (C4). Other replicas must vote on them.
-    fn drop_partitions(&mut self, index: usize, lost: &rondo_ring::PartitionSet) {
-        let (node, groups) = (self.streams[index].node, self.streams[index].groups.clone());
-        for group in groups {
-            let Some(part) = self.cover.split(group, node, lost) else { continue };
+    /// Handles partitions in which the stream's replica is damaged or not trusted. It has no vote on them (C4), so they
+    /// become new sections of the cover, for which other replicas are asked.
+    fn drop_partitions(&mut self, index: usize, untrusted: &PartitionSet) {
+        let node = self.streams[index].node;
+        let sections = self.streams[index].sections.clone();
+
+        for section in sections {
+            let Some(new_section) = self.cover.split(section, node, untrusted) else { continue };
+
+            // The other streams of the section still report these partitions.
             for (other, stream) in self.streams.iter_mut().enumerate() {
-                if other != index && stream.groups.contains(&group) {
-                    stream.groups.push(part);
+                if other != index && stream.sections.contains(&section) {
+                    stream.sections.push(new_section);
                 }
             }
         }
@@ -285,32 +317,35 @@ impl List {
             return;
         }
 
-        // A replica that is building the index, or has forgotten the query's beginning, would answer a read. So no fallback takes
-        // its place.
-        if self.built.is_none() && !self.is_too_old {
+        // Fallbacks stand in only for replicas that would not answer a read. A replica that is building the index, or
+        // has forgotten the query's beginning, would answer one.
+        if self.index_built_percent.is_none() && !self.is_too_old {
             let fallbacks = self.cover.replace_failed();
-            self.open(fallbacks);
+            self.open_streams(fallbacks);
         }
-        if let Some(group) = self.cover.lost() {
-            return self.answer(Err(self.failure_of(group)), actions);
+        if let Some(section) = self.cover.section_without_quorum() {
+            return self.answer(Err(self.failure_of(section)), actions);
         }
 
-        let asked = self.cover.ask_as_needed();
-        self.open(asked);
+        let replicas = self.cover.ask_as_needed();
+        self.open_streams(replicas);
         self.decide();
 
-        let has_read_much = self.keys >= KEYS_MAX && self.has_advanced();
-        if self.is_full() || self.decided == Position::End || has_read_much {
+        let has_read_enough = self.rows_read >= ROWS_READ_MAX && self.has_advanced();
+        if self.is_full() || self.decided == Position::End || has_read_enough {
             return self.answer_with_page(actions);
         }
 
         self.pass_over_silent();
-        self.ask(now, actions);
+        self.request_pages(now, actions);
     }
 
     /// The position up to which the answer is complete.
     fn complete_through(&self) -> &Position {
-        self.ranking.as_ref().map_or(&self.decided, Ranking::through)
+        match &self.ranking {
+            Some(ranking) => ranking.through(),
+            None => &self.decided,
+        }
     }
 
     /// Whether the next answer would begin further on than this one.
@@ -320,18 +355,21 @@ impl List {
 
     fn answer_with_page(&mut self, actions: &mut ListActions) {
         let mut page = std::mem::take(&mut self.found);
-        page.has_met_values = self.keys > 0;
+        page.has_met_values = self.rows_read > 0;
 
         if let Some(ranking) = self.ranking.take() {
             ranking.finish(&self.request, &mut page);
         } else if !self.has_surplus {
+            // Everything that was found is in the page, so the next page can skip all that is decided.
             page.next = self.decided.key().map(str::to_owned);
         }
 
+        // A group of keys is in one partition, which the first section covers.
         if self.request.group().is_some() {
             let quorum = self.cover.quorum(0);
             page.votes = Some(ListVotes { acks: quorum.required(), n: quorum.n(), sloppy: self.is_sloppy });
         }
+
         self.answer(Ok(page), actions);
     }
 
@@ -341,39 +379,46 @@ impl List {
             return self.answer_with_page(actions);
         }
 
-        let group = (0..self.cover.len()).find(|&group| self.count(group).1.decision() == Decision::Undecided);
-        let (acked, tally) = self.count(group.unwrap_or_default());
+        let is_waiting = |section: &SectionId| self.votes_on_next_key(*section).decision() == Decision::Undecided;
+        let section = (0..self.cover.len()).find(is_waiting).unwrap_or_default();
+
+        let votes = self.votes_on_next_key(section);
+        let acked = votes.acked_by_replicas();
         let failure =
-            Failure::TimedOut { required: tally.required(), acked, n: tally.n(), outcome: Outcome::NotApplied };
+            Failure::TimedOut { required: votes.required(), acked, n: votes.n(), outcome: Outcome::NotApplied };
         self.answer(Err(failure), actions);
     }
 
-    /// Why the group has lost its quorum.
-    fn failure_of(&self, group: GroupId) -> Failure {
-        if let Some(percent) = self.built {
+    /// Why the section has lost its quorum.
+    fn failure_of(&self, section: SectionId) -> Failure {
+        if let Some(percent) = self.index_built_percent {
             return Failure::IndexBuilding(percent);
         }
         if self.is_too_old {
             return Failure::QueryTooOld;
         }
 
-        let (acked, tally) = self.count(group);
-        Failure::Unavailable { required: tally.required(), acked, n: tally.n(), outcome: Outcome::NotApplied }
+        let votes = self.votes_on_next_key(section);
+        let acked = votes.acked_by_replicas();
+        Failure::Unavailable { required: votes.required(), acked, n: votes.n(), outcome: Outcome::NotApplied }
     }
 
-    /// Counts the replicas that have reported the group's next key.
-    fn count(&self, group: GroupId) -> (u8, Quorum) {
-        let mut tally = self.cover.quorum(group).clone();
-        let ahead = |stream: &&ReplicaStream| {
-            stream.is_alive() && stream.groups.contains(&group) && *stream.votes_through(&self.decided) > self.decided
-        };
-        self.streams.iter().filter(ahead).for_each(|stream| tally.ack(stream.node));
-        (tally.acked_by_replicas(), tally)
+    /// Counts the nodes that have reported the section beyond the keys that are decided.
+    fn votes_on_next_key(&self, section: SectionId) -> Quorum {
+        let mut votes = self.cover.quorum(section).clone();
+        for stream in &self.streams {
+            let serves_section = stream.is_alive() && stream.sections.contains(&section);
+            if serves_section && *stream.votes_through(&self.decided) > self.decided {
+                votes.ack(stream.node);
+            }
+        }
+        votes
     }
 
     /// Answers the client, exactly once (C6).
     fn answer(&mut self, result: Result<ListAnswer, Failure>, actions: &mut ListActions) {
-        if !std::mem::replace(&mut self.answered, true) {
+        if !self.answered {
+            self.answered = true;
             actions.push(ListAction::Answer(result));
         }
     }

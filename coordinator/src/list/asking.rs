@@ -1,10 +1,17 @@
-//! Which nodes a listing asks, and for which pages.
+//! Requests the pages of a listing from the replicas.
+//!
+//! The listing has a *stream* for each node that it asks: the keys that the node holds of some partitions, page by
+//! page. This file opens the streams, builds the request for each page, and turns to further nodes when a page is late.
+//! The [`Cover`](super::cover::Cover) chooses those nodes.
+//!
+//! In a *query* of an index, a write can move a key from a page that is still to come to one that was already sent. So
+//! a replica is asked to *look back*, and to name the positions that keys have left since the query began (X7).
 
-use rondo_ring::{ClusterVersion, View};
+use rondo_ring::{ClusterVersion, NodeId, View};
 use rondo_storage::index::Search;
 use rondo_storage::store::{ListRange, Selection};
 
-use super::cover::NodeGroups;
+use super::cover::{SectionId, SectionsByNode};
 use super::position::Position;
 use super::stream::{PendingPage, ReplicaStream};
 use super::{List, ListAction, ListActions, ListRequest};
@@ -18,68 +25,89 @@ const ROWS_MAX: usize = 2_048;
 const ROWS_SPARE: usize = 16;
 
 impl List {
-    pub(super) fn open(&mut self, asked: NodeGroups) {
-        for (node, groups) in asked {
-            let partitions = self.cover.partitions(&groups);
-            let mut stream = ReplicaStream::new(node, groups, partitions, self.request.selection.order);
+    /// Adds a stream for each of these nodes. [`request_pages`](Self::request_pages) asks for their first pages.
+    pub(super) fn open_streams(&mut self, nodes: SectionsByNode) {
+        for (node, sections) in nodes {
+            let partitions = self.cover.partitions(&sections);
+            let mut stream = ReplicaStream::new(node, sections, partitions, self.request.selection.order);
             stream.is_fallback = self.cover.is_fallback(node);
             self.streams.push(stream);
         }
     }
 
-    /// Makes the pages of stalled nodes late (C20). `view` is the newest one. Returns true if the listing needs a wake-up for that.
+    /// Makes the pages of stalled nodes count as late from now on, so that other replicas are asked (C20). `view` is
+    /// the newest view. Returns true if the listing needs a wake-up for that.
     pub fn notice_stalls(&mut self, view: &View, now: Now) -> bool {
-        let stalled = self.streams.iter_mut().filter(|stream| view.is_stalled(stream.node));
-        let mut has_stalled = false;
-        for late_at in stalled.filter_map(|stream| stream.pending.as_mut()?.late_at.as_mut()) {
-            *late_at = now;
-            has_stalled = true;
+        let mut needs_wake_up = false;
+        for stream in &mut self.streams {
+            if view.is_stalled(stream.node)
+                && let Some(pending) = &mut stream.pending
+                && pending.late_at.is_some()
+            {
+                pending.late_at = Some(now);
+                needs_wake_up = true;
+            }
         }
-        has_stalled
+        needs_wake_up
     }
 
-    /// Asks another replica for each one that is late.
+    /// Asks one more replica for each page that has become late.
     pub(super) fn hedge(&mut self, now: Now) {
-        self.wait_for_no_page();
+        self.stop_waiting_for_source();
+
         for index in 0..self.streams.len() {
-            let ReplicaStream { pending: waiting, groups, .. } = &mut self.streams[index];
-            let Some(waiting) = waiting.as_mut().filter(|waiting| waiting.late_at.is_some_and(|at| at <= now)) else {
+            let stream = &mut self.streams[index];
+            let Some(pending) = &mut stream.pending else { continue };
+            let has_become_late = pending.late_at.is_some_and(|late_at| late_at <= now);
+            if !has_become_late {
                 continue;
-            };
-            waiting.late_at = None;
-            let asked = self.cover.ask_one_more(groups);
-            self.open(asked);
+            }
+
+            pending.late_at = None;
+            let replicas = self.cover.ask_one_more(&stream.sections);
+            self.open_streams(replicas);
         }
     }
 
-    /// Asks further nodes if the listing of a group waits only for late ones. Like a read, it tries all that could answer.
+    /// Asks further nodes if the listing of a group of keys waits only for late pages. Like a read, such a listing
+    /// tries all nodes that could answer.
     pub(super) fn pass_over_silent(&mut self) {
-        let is_on_time = |it: &ReplicaStream| it.pending.as_ref().map_or(it.needs_page(), |it| it.late_at.is_some());
-        if self.streams.iter().any(is_on_time) || self.request.group().is_none() {
+        if self.streams.iter().any(ReplicaStream::expects_timely_page) || self.request.group().is_none() {
             return;
         }
-        let has_answered = |stream: &&ReplicaStream| stream.is_alive() && stream.pending.is_none();
-        let answered = || self.streams.iter().filter(has_answered);
-        let asked =
-            self.cover.replace_silent(|node, id| answered().any(|it| it.node == node && it.groups.contains(&id)));
-        self.open(asked);
+
+        let nodes = self.cover.replace_silent(|node, section| has_answered(&self.streams, node, section));
+        self.open_streams(nodes);
     }
 
-    /// Requests the next page of every stream that is used up.
-    pub(super) fn ask(&mut self, now: Now, actions: &mut ListActions) {
+    /// Requests the next page of every stream that needs one, and sets the next wake-up.
+    pub(super) fn request_pages(&mut self, now: Now, actions: &mut ListActions) {
         for index in 0..self.streams.len() {
             let stream = &self.streams[index];
             if stream.needs_page() && now >= stream.ask_from {
-                actions.push(self.ask_stream(index, now));
+                actions.push(self.request_page(index, now));
             }
         }
 
-        let late = self.streams.iter().filter_map(|stream| stream.pending.as_ref()?.late_at);
-        let paused = self.streams.iter().filter(|stream| stream.needs_page()).map(|stream| stream.ask_from);
-        actions.push(ListAction::WakeAt(late.chain(paused).fold(self.request.deadline, Now::min)));
+        actions.push(ListAction::WakeAt(self.next_wake_up()));
     }
 
-    fn ask_stream(&mut self, index: usize, now: Now) -> ListAction {
+    /// The first time at which a page becomes late, the pause of a stream ends, or the listing times out.
+    fn next_wake_up(&self) -> Now {
+        let mut wake_at = self.request.deadline;
+        for stream in &self.streams {
+            if let Some(PendingPage { late_at: Some(late_at), .. }) = stream.pending {
+                wake_at = wake_at.min(late_at);
+            }
+            if stream.needs_page() {
+                wake_at = wake_at.min(stream.ask_from);
+            }
+        }
+        wake_at
+    }
+
+    /// Returns the request for the next page of a stream, and notes in the stream that the page is pending.
+    fn request_page(&mut self, index: usize, now: Now) -> ListAction {
         if self.streams[index].reported == Position::Start {
             self.streams[index].first_asked_at = now;
         }
@@ -91,14 +119,20 @@ impl List {
             deadline = deadline.min(now + timers.down_patience());
         }
 
-        let mut selection = self.asked.clone();
+        let mut selection = self.replica_selection.clone();
         let mut must_know_since = None;
         if let Some(search) = &mut selection.search
             && self.can_look_back(stream)
         {
-            // The request takes an unknown time to arrive, but its page is of no use after the deadline.
             must_know_since = self.must_know_since(stream, search);
-            search.look_back = Some(must_know_since.map_or(Now::ZERO, |since| deadline.saturating_sub(since)));
+
+            // The replica looks back from when the request arrives. That time is unknown, but a page is of no use after
+            // the deadline, so looking back from the deadline is always enough.
+            let look_back = match must_know_since {
+                Some(since) => deadline.saturating_sub(since),
+                None => Now::ZERO,
+            };
+            search.look_back = Some(look_back);
         }
 
         let after = self.page_begins_after(stream);
@@ -120,63 +154,92 @@ impl List {
     }
 
     fn page_begins_after(&self, stream: &ReplicaStream) -> Position {
-        // A replica that joins a query late must catch up first: see `go_back_for`.
-        let skipped = if self.ranking.is_some() { self.request.beginning() } else { self.decided.clone() };
+        // A listing skips the keys that are decided. But a replica that joins a query late must report from the
+        // beginning, because it may hold a key at another position than the other replicas (see `go_back_for`).
+        let is_query = self.ranking.is_some();
+        let skipped = if is_query { self.request.beginning() } else { self.decided.clone() };
         skipped.max(stream.reported.clone())
     }
 
-    /// Whether the next request to this replica is for a page that can name the keys which have left it.
+    /// Whether the next request to this replica is for a page that can name the positions which keys have left.
     fn can_look_back(&self, stream: &ReplicaStream) -> bool {
-        let is_for_page = stream.unclear.is_empty();
-        is_for_page && !stream.is_fallback && self.view.cluster_version() >= ClusterVersion::DEPARTURES
+        let is_ordinary_page = stream.unclear.is_empty();
+        let is_understood = self.view.cluster_version() >= ClusterVersion::DEPARTURES;
+        is_ordinary_page && is_understood && !stream.is_fallback
     }
 
-    /// The time since which keys can have moved from the replica's next page to an earlier one. `None` if there can be no such key.
+    /// The time since which keys can have moved from the replica's next page to an earlier one. `None` if there can be
+    /// no such key.
     fn must_know_since(&self, stream: &ReplicaStream, search: &Search) -> Option<Now> {
-        // If all fields are given, the positions are the keys themselves.
+        // If the query gives a value for every field of the index, the positions are the keys themselves, and cannot
+        // move.
         if search.terms == 0 {
             return None;
         }
 
+        // The earlier pages include those of earlier answers in the same response.
         if let Some(progress) = &self.request.progress {
             return Some(progress.began);
         }
 
         let is_first_page = stream.reported == Position::Start;
-        (!is_first_page).then_some(stream.first_asked_at)
+        if is_first_page { None } else { Some(stream.first_asked_at) }
     }
 
     /// The number of rows that probably complete the answer.
     fn rows_wanted(&self, stream: &ReplicaStream) -> u32 {
         let found = match &self.ranking {
             None => self.found.entries(),
+            // The stream is catching up, and will report the hits so far again.
             Some(ranking) if stream.reported < *ranking.through() => 0,
             Some(ranking) => ranking.reached(),
         };
+
+        // One key beyond the limit shows whether another page follows.
         let mut rows = self.request.limit + 1 - found;
 
-        // A large folder has keys in every partition, and a group has all in one. Other keys are spread evenly.
-        if self.asked.delimiter.is_empty() && self.request.group().is_none() {
-            rows = rows * stream.partitions.len() * 5 / 4 / usize::from(self.cover.of().get());
+        // Keys are spread evenly, so the stream is asked for its share of them, plus a quarter. That does not hold for
+        // a large folder, which has keys in every partition, or for a group, which has all of its keys in one.
+        if self.replica_selection.delimiter.is_empty() && self.request.group().is_none() {
+            let all_partitions = usize::from(self.cover.partition_count().get());
+            rows = rows * stream.partitions.len() * 5 / 4 / all_partitions;
         }
 
         // Few keys have siblings, so the pages grow while none is found.
         if self.request.only_siblings {
-            rows = rows.max(self.keys);
+            rows = rows.max(self.rows_read);
         }
 
         (rows + ROWS_SPARE).min(ROWS_MAX) as u32
     }
 }
 
-/// Returns the part of the selection that replicas apply. The listing applies all of it again.
-pub(super) fn asked_of_replicas(request: &ListRequest, view: &View) -> Selection {
-    // The pages of many partitions have far more rows than the answer.
-    let with_values = request.selection.with_values && request.group().is_some();
-    let selection = Selection { with_values, ..request.selection.clone() };
-    if view.cluster_version() < ClusterVersion::SELECTIONS {
-        return Selection { delimiter: String::new(), end: None, ..selection };
+/// Whether the node has sent all pages of the section that it was asked for.
+fn has_answered(streams: &[ReplicaStream], node: NodeId, section: SectionId) -> bool {
+    let mut idle = streams.iter().filter(|stream| stream.is_alive() && stream.pending.is_none());
+    idle.any(|stream| stream.node == node && stream.sections.contains(&section))
+}
+
+/// Returns the part of the client's selection that replicas apply. The listing applies all of it again.
+pub(super) fn selection_for_replicas(request: &ListRequest, view: &View) -> Selection {
+    let mut selection = request.selection.clone();
+
+    // Only the pages of a group have values. The pages of many partitions have far more rows than the answer.
+    if selection.with_values && request.group().is_none() {
+        selection.with_values = false;
     }
-    // No replica knows which keys have siblings, because others may have further versions.
-    if request.only_siblings { Selection { delimiter: String::new(), ..selection } } else { selection }
+
+    // Nodes of earlier releases know neither folders nor the end of a range.
+    if view.cluster_version() < ClusterVersion::SELECTIONS {
+        selection.delimiter = String::new();
+        selection.end = None;
+    }
+
+    // A replica must not skip the rest of a folder. It cannot know which keys have siblings, because other replicas may
+    // have further versions.
+    if request.only_siblings {
+        selection.delimiter = String::new();
+    }
+
+    selection
 }

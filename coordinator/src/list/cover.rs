@@ -1,95 +1,139 @@
-//! The replicas that a listing asks. Every partition belongs to one group, and a group's replicas vote on all of its keys.
+//! Chooses the nodes that a listing asks, so that every partition gets a read quorum.
 //!
-//! These groups of partitions have nothing to do with the [groups of keys](rondo_ring::KeyGroup).
+//! Many partitions have the same replicas, above all in a small cluster. The [`Cover`] therefore divides the partitions
+//! into *sections* with the same replicas, and keeps one quorum for each section. A node that is asked for a section
+//! votes on all keys in it.
+//!
+//! The cover only keeps track of who was asked and who has failed. The listing opens a stream of pages for each node
+//! that the cover selects.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rondo_ring::{Epoch, Liveness, NodeId, PartitionCount, PartitionSet, TopologyMember, View};
+use rondo_ring::{Epoch, Liveness, NodeId, PartitionCount, PartitionSet, Replication, Token, View};
 use rondo_storage::versions::Object;
 use smallvec::SmallVec;
 
 use super::ListRequest;
 use crate::bucket::QuorumKind;
+use crate::consistency_level::ConsistencyLevel;
 use crate::plan::{Fallbacks, Plan, Purpose};
 use crate::quorum::{Decision, Quorum};
 
-/// The index of a group in its cover.
-pub(super) type GroupId = usize;
+/// The index of a section in its cover.
+pub(super) type SectionId = usize;
 
-/// The nodes to ask, each with the groups whose keys it is asked for.
-pub(super) type NodeGroups = BTreeMap<NodeId, Vec<GroupId>>;
+/// The nodes to ask, each with the sections whose keys it is asked for.
+pub(super) type SectionsByNode = BTreeMap<NodeId, Vec<SectionId>>;
 
 /// Partitions with the same replicas and the same state in this listing.
 #[derive(Clone, Debug)]
-struct Group {
+struct Section {
+    /// Can be empty after a [split](Cover::split).
     partitions: PartitionSet,
     /// The replicas, nearest first.
     replicas: SmallVec<NodeId, 7>,
-    /// The replicas that were asked or failed. Votes are counted in a copy, because they change from key to key.
+    /// Which replicas were asked or have failed. Votes are counted in a copy, because they change from key to key.
     quorum: Quorum,
     /// The nodes that do not vote.
     failed: SmallVec<NodeId, 2>,
     fallbacks: Fallbacks,
 }
 
-impl Group {
+impl Section {
+    /// A section with the replicas of this token, and no partitions yet.
+    fn new(view: &Arc<View>, token: Token, n: Replication, r: ConsistencyLevel, kind: QuorumKind) -> Self {
+        let Plan { read_set, quorum, .. } = Plan::new(view, token, n, Purpose::Read(r));
+        Self {
+            partitions: PartitionSet::empty(view.partitions()),
+            replicas: read_set.into_iter().map(|replica| replica.node).collect(),
+            quorum,
+            failed: SmallVec::new(),
+            fallbacks: Fallbacks::new(view, token, n, kind),
+        }
+    }
+
     fn fail(&mut self, node: NodeId) {
         self.quorum.fail(node);
         self.failed.push(node);
     }
 
-    /// Whether a replica can still vote (C8).
+    /// Whether a replica can still vote. Fallbacks alone cannot tell that a key has no value (C8).
     fn has_replica(&self) -> bool {
         self.replicas.iter().any(|replica| self.quorum.counts(*replica) && !self.failed.contains(replica))
     }
 
-    /// A fallback for a replica that has failed, if the quorum cannot be met without one.
+    fn has_lost_quorum(&self) -> bool {
+        if self.partitions.is_empty() {
+            return false;
+        }
+        self.quorum.decision() == Decision::Impossible || !self.has_replica()
+    }
+
+    /// Assigns a fallback to a replica that has failed, if the quorum cannot be met without one.
     fn next_fallback(&mut self) -> Option<NodeId> {
-        let Self { replicas, quorum, .. } = &*self;
-        let is_needed = !self.partitions.is_empty() && quorum.decision() == Decision::Impossible && self.has_replica();
-        let replica =
-            *replicas.iter().find(|&&replica| is_needed && quorum.has_failed(replica) && quorum.counts(replica))?;
+        let lacks_votes = !self.partitions.is_empty() && self.quorum.decision() == Decision::Impossible;
+        if !lacks_votes || !self.has_replica() {
+            return None;
+        }
+
+        let needs_fallback = |replica: &NodeId| self.quorum.has_failed(*replica) && self.quorum.counts(*replica);
+        let replica = self.replicas.iter().copied().find(needs_fallback)?;
         self.fallbacks.assign(replica, &mut self.quorum)
+    }
+
+    /// Whether neither the replica nor a fallback for it has answered.
+    fn is_silent(&self, replica: NodeId, has_answered: impl Fn(NodeId) -> bool) -> bool {
+        if has_answered(replica) {
+            return false;
+        }
+        !self.fallbacks.asked().iter().any(|&(fallback, replaced)| replaced == replica && has_answered(fallback))
     }
 }
 
-/// The partitions that can have keys of the listing, in groups.
+/// The partitions that can have keys of the listing, in sections.
 #[derive(Debug)]
 pub(super) struct Cover {
-    of: PartitionCount,
+    /// The number of partitions in the ring.
+    partition_count: PartitionCount,
     /// The epoch of the topology that names the replicas.
     epoch: Epoch,
-    /// A majority of the replicas of a key. While the bucket gets another N, that of the higher one.
+    /// A majority of the replicas of a key. While the bucket's N changes, a majority of the higher N.
     majority: usize,
-    /// Sorted by id.
+    /// The members that are down, sorted by id.
     down: Vec<NodeId>,
-    groups: Vec<Group>,
+    sections: Vec<Section>,
 }
 
 impl Cover {
-    /// Groups the partitions of one view, so a listing never mixes two layouts. A small cluster has few groups.
+    /// Takes all replicas from one view, so that a listing never mixes two layouts.
     pub(super) fn new(view: &Arc<View>, request: &ListRequest) -> Self {
-        let (of, n, r) = (view.partitions(), view.replication(&request.bucket, request.n), request.r);
+        let partition_count = view.partitions();
+        let n = view.replication(&request.bucket, request.n);
+
+        // Fallbacks count only in the listing of a group of keys.
         let kind = if request.group().is_some() { request.quorum } else { QuorumKind::Strict };
-        let mut by_replicas: BTreeMap<&[NodeId], GroupId> = BTreeMap::new();
-        let mut groups: Vec<Group> = Vec::new();
-        for partition in PartitionSet::of_group(of, request.group()).iter() {
-            let token = of.tokens(partition).0;
-            let group = *by_replicas.entry(view.replicas(token, n)).or_insert_with(|| {
-                let Plan { read_set, quorum, .. } = Plan::new(view, token, n, Purpose::Read(r));
-                let replicas = read_set.into_iter().map(|replica| replica.node).collect();
-                let (failed, fallbacks) = (SmallVec::new(), Fallbacks::new(view, token, n, kind));
-                groups.push(Group { partitions: PartitionSet::empty(of), replicas, quorum, failed, fallbacks });
-                groups.len() - 1
-            });
-            groups[group].partitions.insert(partition);
+
+        let mut by_replicas: BTreeMap<&[NodeId], SectionId> = BTreeMap::new();
+        let mut sections: Vec<Section> = Vec::new();
+        for partition in PartitionSet::of_group(partition_count, request.group()).iter() {
+            let (token, _) = partition_count.tokens(partition);
+            let id = *by_replicas.entry(view.replicas(token, n)).or_insert(sections.len());
+
+            let is_new_section = id == sections.len();
+            if is_new_section {
+                sections.push(Section::new(view, token, n, request.r, kind));
+            }
+            sections[id].partitions.insert(partition);
         }
-        let topology = view.topology();
-        let is_down = |member: &&TopologyMember| view.liveness(member.id) == Liveness::Down;
-        let down = topology.members().iter().filter(is_down).map(|member| member.id).collect();
-        let majority = usize::from(n.before.max(n.after).get()).min(topology.members().len()) / 2 + 1;
-        Self { of, epoch: topology.epoch(), majority, down, groups }
+
+        let members = view.topology().members();
+        let down = members.iter().map(|member| member.id).filter(|&id| view.liveness(id) == Liveness::Down).collect();
+
+        let higher_n = usize::from(n.before.max(n.after).get());
+        let majority = higher_n.min(members.len()) / 2 + 1;
+
+        Self { partition_count, epoch: view.topology().epoch(), majority, down, sections }
     }
 
     /// Returns the epoch of the topology that names the replicas.
@@ -102,132 +146,147 @@ impl Cover {
     }
 
     /// How many replicas must hold the same row, so that a read of its key could return it.
-    pub(super) fn votes_for(&self, row: &Object) -> usize {
-        let required = self.groups.iter().map(|group| usize::from(group.quorum.required())).max().unwrap_or(1);
-        if row.register().is_some() { required.max(self.majority) } else { required }
+    pub(super) fn votes_needed_for(&self, row: &Object) -> usize {
+        let r = self.sections.iter().map(|section| usize::from(section.quorum.required())).max().unwrap_or(1);
+
+        // A read of a register needs a majority, whatever R is.
+        if row.register().is_some() { r.max(self.majority) } else { r }
     }
 
-    /// Returns Q.
-    pub(super) fn of(&self) -> PartitionCount {
-        self.of
+    pub(super) fn partition_count(&self) -> PartitionCount {
+        self.partition_count
     }
 
     pub(super) fn is_down(&self, node: NodeId) -> bool {
         self.down.binary_search(&node).is_ok()
     }
 
-    /// Returns the number of groups. Groups are never removed.
+    /// Returns the number of sections. Sections are never removed.
     pub(super) fn len(&self) -> usize {
-        self.groups.len()
+        self.sections.len()
     }
 
-    /// Returns the partitions of these groups.
-    pub(super) fn partitions(&self, groups: &[GroupId]) -> PartitionSet {
-        let mut all = PartitionSet::empty(self.of);
-        for &group in groups {
-            self.groups[group].partitions.iter().for_each(|partition| all.insert(partition));
+    /// Returns the partitions of these sections.
+    pub(super) fn partitions(&self, ids: &[SectionId]) -> PartitionSet {
+        let mut all = PartitionSet::empty(self.partition_count);
+        for &id in ids {
+            for partition in self.sections[id].partitions.iter() {
+                all.insert(partition);
+            }
         }
         all
     }
 
-    /// Selects the nearest replicas of every group until enough are asked, and records them as asked.
-    pub(super) fn ask_as_needed(&mut self) -> NodeGroups {
-        let mut asked = NodeGroups::new();
-        for (id, group) in self.groups.iter_mut().enumerate() {
-            for &node in &group.replicas {
-                if group.quorum.wants(node) {
-                    group.quorum.ask(node);
-                    asked.entry(node).or_default().push(id);
+    /// Selects the nearest replicas of every section until enough are asked, and records them as asked.
+    pub(super) fn ask_as_needed(&mut self) -> SectionsByNode {
+        let mut selected = SectionsByNode::new();
+        for (id, section) in self.sections.iter_mut().enumerate() {
+            for &node in &section.replicas {
+                if section.quorum.wants(node) {
+                    section.quorum.ask(node);
+                    selected.entry(node).or_default().push(id);
                 }
             }
         }
-        asked
+        selected
     }
 
-    /// Selects one more replica for each of these groups, because a replica that was asked is slow.
-    pub(super) fn ask_one_more(&mut self, groups: &[GroupId]) -> NodeGroups {
-        let mut asked = NodeGroups::new();
-        for &id in groups {
-            let Group { replicas, quorum, .. } = &mut self.groups[id];
+    /// Selects one more replica for each of these sections, because a replica that was asked is slow.
+    pub(super) fn ask_one_more(&mut self, ids: &[SectionId]) -> SectionsByNode {
+        let mut selected = SectionsByNode::new();
+        for &id in ids {
+            let Section { replicas, quorum, .. } = &mut self.sections[id];
             if let Some(&node) = replicas.iter().find(|&&node| quorum.could_use(node)) {
                 quorum.ask(node);
-                asked.entry(node).or_default().push(id);
+                selected.entry(node).or_default().push(id);
             }
         }
-        asked
+        selected
     }
 
     /// Selects fallbacks in place of failed replicas, until each quorum can be met again.
-    pub(super) fn replace_failed(&mut self) -> NodeGroups {
-        let mut asked = NodeGroups::new();
-        for (id, group) in self.groups.iter_mut().enumerate() {
-            while let Some(fallback) = group.next_fallback() {
-                asked.entry(fallback).or_default().push(id);
+    pub(super) fn replace_failed(&mut self) -> SectionsByNode {
+        let mut selected = SectionsByNode::new();
+        for (id, section) in self.sections.iter_mut().enumerate() {
+            while let Some(fallback) = section.next_fallback() {
+                selected.entry(fallback).or_default().push(id);
             }
         }
-        asked
+        selected
     }
 
-    /// Selects one more replica, because all that a listing waits for are late. If none is left, selects a fallback for each replica
-    /// that has no vote of its own or of a fallback (C18).
-    pub(super) fn replace_silent(&mut self, votes: impl Fn(NodeId, GroupId) -> bool) -> NodeGroups {
-        let ids = Vec::from_iter((0..self.len()).filter(|&id| !self.groups[id].partitions.is_empty()));
-        let mut asked = self.ask_one_more(&ids);
-        if !asked.is_empty() {
-            return asked;
+    /// Selects further nodes when all nodes that the listing waits for are late. That is one more replica if any is
+    /// left, and otherwise a fallback for each replica that is silent (C18).
+    pub(super) fn replace_silent(&mut self, has_answered: impl Fn(NodeId, SectionId) -> bool) -> SectionsByNode {
+        let ids: Vec<SectionId> = (0..self.len()).filter(|&id| !self.sections[id].partitions.is_empty()).collect();
+
+        let mut selected = self.ask_one_more(&ids);
+        if !selected.is_empty() {
+            return selected;
         }
+
         for id in ids {
-            let Group { replicas, quorum, fallbacks, .. } = &mut self.groups[id];
-            let is_replaced = |replica| fallbacks.asked().iter().any(|&(node, of)| of == replica && votes(node, id));
+            let section = &mut self.sections[id];
+            let replicas = section.replicas.iter().copied();
             let silent =
-                replicas.iter().copied().filter(|&replica| !votes(replica, id) && !is_replaced(replica)).collect();
-            for (fallback, _) in fallbacks.pass_over(silent, quorum) {
-                asked.entry(fallback).or_default().push(id);
+                replicas.filter(|&replica| section.is_silent(replica, |node| has_answered(node, id))).collect();
+
+            for (fallback, _) in section.fallbacks.pass_over(silent, &mut section.quorum) {
+                selected.entry(fallback).or_default().push(id);
             }
         }
-        asked
+        selected
     }
 
     /// Whether the node was asked for its hints.
     pub(super) fn is_fallback(&self, node: NodeId) -> bool {
-        self.groups.iter().any(|group| group.fallbacks.replaced_replica(node).is_some())
+        self.sections.iter().any(|section| section.fallbacks.replaced_replica(node).is_some())
     }
 
-    /// Records that the node does not vote on these groups.
-    pub(super) fn fail(&mut self, node: NodeId, groups: &[GroupId]) {
-        groups.iter().for_each(|&group| self.groups[group].fail(node));
+    /// Records that the node does not vote on these sections.
+    pub(super) fn fail(&mut self, node: NodeId, ids: &[SectionId]) {
+        for &id in ids {
+            self.sections[id].fail(node);
+        }
     }
 
-    /// Moves the partitions of the group on which the node does not vote to a new group. Returns the id of that group,
-    /// or `None` if there are no such partitions.
-    pub(super) fn split(&mut self, group: GroupId, node: NodeId, lost: &PartitionSet) -> Option<GroupId> {
-        let whole = &mut self.groups[group];
-        let mut part = whole.clone();
-        part.partitions = PartitionSet::empty(self.of);
-        lost.iter().filter(|&partition| whole.partitions.contains(partition)).for_each(|p| part.partitions.insert(p));
-        part.partitions.iter().for_each(|partition| whole.partitions.remove(partition));
-        part.fail(node);
-        (!part.partitions.is_empty()).then(|| {
-            self.groups.push(part);
-            self.groups.len() - 1
-        })
+    /// Moves the partitions of a section in which `node` is not trusted to a new section, where that node has no vote.
+    /// Returns the id of the new section, or `None` if the section has no such partitions.
+    pub(super) fn split(&mut self, id: SectionId, node: NodeId, untrusted: &PartitionSet) -> Option<SectionId> {
+        let section = &mut self.sections[id];
+
+        let mut moved = PartitionSet::empty(self.partition_count);
+        for partition in untrusted.iter() {
+            if section.partitions.contains(partition) {
+                section.partitions.remove(partition);
+                moved.insert(partition);
+            }
+        }
+        if moved.is_empty() {
+            return None;
+        }
+
+        let mut new_section = section.clone();
+        new_section.partitions = moved;
+        new_section.fail(node);
+
+        self.sections.push(new_section);
+        Some(self.sections.len() - 1)
     }
 
-    /// Returns a group whose quorum can no longer be met.
-    pub(super) fn lost(&self) -> Option<GroupId> {
-        let impossible = |group: &Group| group.quorum.decision() == Decision::Impossible || !group.has_replica();
-        self.groups.iter().position(|group| !group.partitions.is_empty() && impossible(group))
+    /// Returns a section whose quorum can no longer be met.
+    pub(super) fn section_without_quorum(&self) -> Option<SectionId> {
+        self.sections.iter().position(Section::has_lost_quorum)
     }
 
-    /// Returns the tally of a group.
-    pub(super) fn quorum(&self, group: GroupId) -> &Quorum {
-        &self.groups[group].quorum
+    pub(super) fn quorum(&self, id: SectionId) -> &Quorum {
+        &self.sections[id].quorum
     }
 
-    /// Returns a copy of the group's tally to count votes in, or `None` for a group without partitions, which needs
+    /// Returns a copy of the section's quorum to count votes in. A section without partitions needs no votes, and has
     /// none.
-    pub(super) fn tally(&self, group: GroupId) -> Option<Quorum> {
-        let Group { partitions, quorum, .. } = &self.groups[group];
-        (!partitions.is_empty()).then(|| quorum.clone())
+    pub(super) fn tally(&self, id: SectionId) -> Option<Quorum> {
+        let section = &self.sections[id];
+        if section.partitions.is_empty() { None } else { Some(section.quorum.clone()) }
     }
 }

@@ -1,12 +1,24 @@
-//! Merges the streams, and decides each key that R replicas have reported (C8).
+//! Merges the replicas' streams of keys, and decides each key that R replicas have reported (C8).
+//!
+//! A replica *votes* on every key up to the end of its last page: it has either sent a row for the key, or has no value
+//! for it. To *decide* a key is to merge its rows and add the result to the answer, if it has a value. The listing
+//! calls [`List::decide`] after every event.
+//!
+//! Pages leave out deleted keys. So if one replica reports a key and another does not, the key is *unclear* at the
+//! second replica, which may hold a newer tombstone. That replica is asked for the key by name before the key is
+//! decided.
+//!
+//! A *query* of an index works on positions in the index instead of keys. An index entry only *nominates* its key. The
+//! key is evaluated once, on its merged rows, and the result can have another position (X2, X3). In a plain listing, a
+//! position is simply a key.
 
 use bytes::Bytes;
 use rondo_simulation::{mutant, reached};
 use smallvec::SmallVec;
 
-use super::evaluation::Rows;
+use super::evaluation::ReplicaRows;
 use super::position::Position;
-use super::stream::{ReplicaStream, Row};
+use super::stream::{ReplicaStream, ReportedRow};
 use super::{List, ListItem, ListRequest};
 use crate::message::ListQuery;
 use crate::quorum::{Decision, Quorum};
@@ -17,25 +29,32 @@ const ENVELOPES_BYTES_MAX: usize = 2 << 20;
 impl List {
     /// Decides the keys up to the point that R replicas of every partition have reported.
     pub(super) fn decide(&mut self) {
-        let mut safe = self.decidable();
-        while !self.is_full() {
-            let Some(position) = self.next_position().filter(|position| safe.covers(position)) else {
-                self.pass(safe);
+        let mut decidable = self.decidable();
 
-                // A stream whose hole is passed votes further.
-                safe = self.decidable();
-                if safe <= self.decided {
-                    return;
+        while !self.is_full() {
+            if let Some(position) = self.next_position()
+                && decidable.covers(&position)
+            {
+                if self.has_evaluated(&position) {
+                    self.mark_decided(Position::after(position, self.request.selection.order));
+                } else if self.needs_clarifying(&position) {
+                    // The replicas that must be asked do not vote until they have replied.
+                    self.note_unclear_keys();
+                    decidable = self.decidable();
+                } else {
+                    self.decide_at(position);
                 }
                 continue;
-            };
+            }
 
-            if self.has_evaluated(&position) {
-                self.pass(Position::after(position, self.request.selection.order));
-            } else if self.note_unclear(&position) {
-                safe = self.decidable();
-            } else {
-                self.decide_at(position);
+            // No stream has another row up to that point.
+            self.mark_decided(decidable);
+
+            // This may have completed a folder whose remaining keys a stream had left out. That stream now votes
+            // further.
+            decidable = self.decidable();
+            if decidable <= self.decided {
+                return;
             }
         }
     }
@@ -43,19 +62,28 @@ impl List {
     /// Whether the answer has no room for further keys.
     pub(super) fn is_full(&self) -> bool {
         let Some(ranking) = &self.ranking else { return self.has_surplus };
-        let has_many_values =
-            self.envelopes_bytes >= ENVELOPES_BYTES_MAX && *ranking.through() > self.request.beginning();
-        ranking.reached() > self.request.limit || has_many_values
+        if ranking.reached() > self.request.limit {
+            return true;
+        }
+
+        // Large values end the answer of a query early, but only once it has made some progress.
+        self.envelopes_bytes >= ENVELOPES_BYTES_MAX && *ranking.through() > self.request.beginning()
     }
 
-    /// Lets a query go back for the keys that a stream has nominated too late. In a listing they need no attention, because a key
-    /// has the same position at every replica. In a query, each voter must have been heard from the beginning:
+    /// Takes a query back to its beginning if this stream has nominated a new key at a position that is already
+    /// decided.
+    ///
+    /// A plain listing never goes back, because a key has the same position at every replica. In a query, each replica
+    /// that votes must have been heard from the beginning, or a key could be missed:
     ///
     /// 1. n1 has Ann's score of 20, n2 has an unfinished write of 80, and n3 lacks the key.
     /// 2. n1 and n3 report the scores down to 50, and then n1 fails.
     /// 3. n2 and n3 report the scores below 50, and neither nominates Ann.
     pub(super) fn go_back_for(&mut self, stream: usize) {
-        if self.ranking.is_none() || mutant("ignores late nominations") {
+        if mutant("ignores late nominations") {
+            return;
+        }
+        if self.ranking.is_none() {
             return;
         }
 
@@ -66,53 +94,65 @@ impl List {
         }
     }
 
+    /// The first position that any stream has left.
     fn next_position(&self) -> Option<String> {
         let heads = self.streams.iter().filter_map(ReplicaStream::head);
         heads.min_by(|one, other| self.request.selection.order.compare(one, other)).map(str::to_owned)
     }
 
-    /// Whether a query has judged the key of this position at another one.
+    /// Whether a query has already evaluated the key of this position, because it was nominated at another position
+    /// too.
     fn has_evaluated(&self, position: &str) -> bool {
-        self.ranking.as_ref().is_some_and(|ranking| ranking.has_evaluated(self.request.selection.key_of(position)))
+        let Some(ranking) = &self.ranking else { return false };
+        ranking.has_evaluated(self.request.selection.key_of(position))
     }
 
     /// Decides the key at the next position. All replicas that vote have said what they hold of it.
     fn decide_at(&mut self, position: String) {
-        let without_hint = self.streams.iter().filter(|stream| stream.has_no_hint_of(&position)).count();
-        let rows: SmallVec<Row, 3> = self.streams.iter_mut().filter_map(|stream| stream.pop(&position)).collect();
+        let fallbacks_without_hint = self.streams.iter().filter(|stream| stream.has_no_hint_of(&position)).count();
+
+        let mut rows: SmallVec<ReportedRow, 3> = SmallVec::new();
+        for stream in &mut self.streams {
+            if let Some(row) = stream.pop(&position) {
+                rows.push(row);
+            }
+        }
+
         if rows.iter().any(|row| row.summary.intent().is_some()) {
             self.found.locked = Some(position.clone());
         }
 
-        let envelope = self.agreed_envelope(&rows, without_hint);
-        let rows = rows.into_iter().map(|row| row.summary).collect();
+        let envelope = self.agreed_envelope(&rows, fallbacks_without_hint);
+        let summaries = rows.into_iter().map(|row| row.summary).collect();
 
-        let through = if self.ranking.is_some() {
-            self.add_hit(&position, rows, envelope);
+        let last_decided = if self.ranking.is_some() {
+            self.add_hit(&position, summaries, envelope);
             position
         } else {
-            match self.request.evaluate_key(&position, rows) {
+            match self.request.evaluate_key(&position, summaries) {
                 Some(item) => self.add_key(item, envelope),
                 None => position,
             }
         };
-        self.pass(Position::after(through, self.request.selection.order));
+        self.mark_decided(Position::after(last_decided, self.request.selection.order));
     }
 
-    /// The envelope of a key, if enough replicas have sent the same one. Otherwise a read must merge and repair them.
-    /// Fallbacks `without_hint` agree with anything.
-    fn agreed_envelope(&self, rows: &[Row], without_hint: usize) -> Option<Bytes> {
+    /// The envelope of a key, if enough replicas have sent the same one. Otherwise a read must merge and repair the
+    /// replicas. A fallback without a hint for the key agrees with any envelope.
+    fn agreed_envelope(&self, rows: &[ReportedRow], fallbacks_without_hint: usize) -> Option<Bytes> {
         let first = rows.first()?;
         let envelope = first.envelope.as_ref()?;
 
         let is_agreed = rows.iter().all(|row| row.envelope == first.envelope);
-        let has_quorum = rows.len() + without_hint >= self.cover.votes_for(&first.summary);
-        (is_agreed && has_quorum).then(|| envelope.clone())
+        let has_quorum = rows.len() + fallbacks_without_hint >= self.cover.votes_needed_for(&first.summary);
+        if is_agreed && has_quorum { Some(envelope.clone()) } else { None }
     }
 
-    /// Judges a key that the index has nominated at this position.
-    fn add_hit(&mut self, nominated_at: &str, rows: Rows, envelope: Option<Bytes>) {
-        let (Some(search), Some(ranking)) = (&self.request.selection.search, &mut self.ranking) else { return };
+    /// Evaluates a key that the index has nominated at this position, and adds it to the ranking.
+    fn add_hit(&mut self, nominated_at: &str, rows: ReplicaRows, envelope: Option<Bytes>) {
+        let Some(search) = &self.request.selection.search else { return };
+        let Some(ranking) = &mut self.ranking else { return };
+
         let key = search.key_of(nominated_at);
         let hit = self.request.evaluate_nominated(search, key, rows, self.cover.majority());
 
@@ -123,19 +163,22 @@ impl List {
             }
         }
 
-        let envelope = envelope.filter(|_| hit.is_some());
+        let is_hit = hit.is_some();
         ranking.add(key, hit);
-        self.keep_envelope(key, envelope);
+        if is_hit {
+            self.keep_envelope(key, envelope);
+        }
     }
 
-    /// Adds a key to the answer, or its folder, if there is room. Returns the last key that is decided by this.
+    /// Adds a key to the answer, or its folder, if there is room. Returns the last key that this decides: a folder
+    /// decides all keys in it.
     fn add_key(&mut self, item: ListItem, envelope: Option<Bytes>) -> String {
         if self.found.entries() >= self.request.limit || self.envelopes_bytes >= ENVELOPES_BYTES_MAX {
             self.has_surplus = true;
             return item.key;
         }
 
-        let through = match self.request.selection.folder_of(&item.key) {
+        let last_decided = match self.request.selection.folder_of(&item.key) {
             Some(folder) => {
                 self.found.folders.push(folder.to_owned());
                 self.request.selection.last_in(folder)
@@ -148,8 +191,8 @@ impl List {
             }
         };
 
-        self.found.next.get_or_insert_default().clone_from(&through);
-        through
+        self.found.next.get_or_insert_default().clone_from(&last_decided);
+        last_decided
     }
 
     fn keep_envelope(&mut self, key: &str, envelope: Option<Bytes>) {
@@ -160,7 +203,7 @@ impl List {
     }
 
     /// Notes that every key up to a position is decided.
-    fn pass(&mut self, through: Position) {
+    fn mark_decided(&mut self, through: Position) {
         if through <= self.decided {
             return;
         }
@@ -169,47 +212,56 @@ impl List {
             stream.skip(&through);
         }
         if let Some(ranking) = &mut self.ranking {
-            ranking.pass(&through);
+            ranking.advance_to(&through);
         }
         self.decided = through;
     }
 
-    /// Finds the replicas that have sent no row at this position, the next one to decide, and notes what they must be asked. They
-    /// may have deleted the key, or in a query hold it with another value. Returns whether there are any. They do not vote until they
-    /// have answered.
-    fn note_unclear(&mut self, position: &str) -> bool {
+    /// Whether some replica must be asked for the key at this position, the next one to decide. A replica that has sent
+    /// no row there may have deleted the key or, in a query, hold it with another value.
+    fn needs_clarifying(&self, position: &str) -> bool {
         if !self.streams.iter().any(|stream| self.is_unclear(stream, position)) {
             return false;
         }
 
-        // A key without a value at any replica is not shown, whatever the others hold.
-        let now_us = self.request.now_us;
-        let is_query = self.ranking.is_some();
-        if !is_query && !self.streams.iter().any(|stream| stream.live_keys(now_us).next() == Some(position)) {
-            return false;
+        if self.ranking.is_some() {
+            return true;
         }
 
-        // Later keys of the same kind are asked for as well, so that one round trip is enough for a page.
-        let candidates = self.candidates();
-        let unclear_at = |stream: &ReplicaStream| -> Vec<String> {
-            let unclear = candidates.iter().filter(|position| self.is_unclear(stream, position));
-            unclear.take(ListQuery::KEYS_MAX).map(ToString::to_string).collect()
-        };
-        let by_stream = Vec::from_iter(self.streams.iter().map(unclear_at));
+        // A key that has no value in any stream is not shown, whatever the other replicas hold.
+        let now_us = self.request.now_us;
+        self.streams.iter().any(|stream| stream.live_keys(now_us).next() == Some(position))
+    }
 
-        for (stream, unclear) in self.streams.iter_mut().zip(by_stream) {
+    /// Notes in each stream the keys that its replica must be asked for. These include later keys than the next one, so
+    /// that one round trip is enough for a page.
+    fn note_unclear_keys(&mut self) {
+        let candidates = self.candidates();
+        let unclear_by_stream: Vec<Vec<String>> =
+            self.streams.iter().map(|stream| self.unclear_keys(stream, &candidates)).collect();
+
+        for (stream, unclear) in self.streams.iter_mut().zip(unclear_by_stream) {
             if !unclear.is_empty() {
                 stream.unclear = unclear;
             }
         }
-        true
+    }
+
+    /// The candidates that are unclear in this stream, as many as fit into one request.
+    fn unclear_keys(&self, stream: &ReplicaStream, candidates: &[&str]) -> Vec<String> {
+        let unclear = candidates.iter().filter(|position| self.is_unclear(stream, position));
+        unclear.take(ListQuery::KEYS_MAX).map(ToString::to_string).collect()
     }
 
     /// Whether the replica votes at this position, and may hold something of the key that it has not sent.
     fn is_unclear(&self, stream: &ReplicaStream, position: &str) -> bool {
         let ListRequest { bucket, selection, .. } = &self.request;
-        let sends_tombstones = stream.is_fallback && selection.search.is_none();
-        !sends_tombstones && stream.may_have_deleted(position, selection.token_of(bucket, position))
+
+        // In a plain listing, the pages of a fallback include its tombstones.
+        if stream.is_fallback && selection.search.is_none() {
+            return false;
+        }
+        stream.may_have_deleted(position, selection.token_of(bucket, position))
     }
 
     /// The positions in the streams whose keys may be shown, in order.
@@ -217,7 +269,8 @@ impl List {
         let mut candidates = Vec::new();
         for stream in &self.streams {
             if self.ranking.is_some() {
-                // Even a row without a value counts: one replica may have the field of a document, and another its renewal.
+                // Even a row without a live value counts. One replica may have the indexed field of a document that has
+                // expired there, while another replica has the renewal of its TTL.
                 candidates.extend(stream.nominations().filter(|position| !self.has_evaluated(position)));
             } else {
                 candidates.extend(stream.live_keys(self.request.now_us));
@@ -229,30 +282,34 @@ impl List {
         candidates
     }
 
-    /// Returns the point up to which R replicas of every partition have reported. The streams vote, the furthest one
-    /// first. The stream that completes the last group sets the point.
+    /// Returns the point up to which R replicas of every partition have reported.
+    ///
+    /// The streams vote one after another, beginning with the one that has come furthest. The stream whose vote gives
+    /// the last section of the cover its quorum sets the point.
     fn decidable(&self) -> Position {
-        let mut tallies: Vec<Option<Quorum>> = (0..self.cover.len()).map(|group| self.cover.tally(group)).collect();
-        let mut has_replica = vec![false; tallies.len()];
-        let mut undecided = tallies.iter().flatten().count();
+        // A section's tally is `None` once it needs no more votes.
+        let mut tallies: Vec<Option<Quorum>> = (0..self.cover.len()).map(|section| self.cover.tally(section)).collect();
+        let mut has_replica_vote = vec![false; tallies.len()];
+        let mut sections_left = tallies.iter().flatten().count();
 
         let alive = self.streams.iter().filter(|stream| stream.is_alive());
-        let mut voters: Vec<_> = alive.map(|stream| (stream.votes_through(&self.decided), stream)).collect();
-        voters.sort_by(|(one, _), (other, _)| other.cmp(one));
+        let mut furthest_first: Vec<_> = alive.map(|stream| (stream.votes_through(&self.decided), stream)).collect();
+        furthest_first.sort_by(|(one, _), (other, _)| other.cmp(one));
 
-        for (through, stream) in voters {
-            for &group in &stream.groups {
-                let Some(tally) = &mut tallies[group] else { continue };
+        for (through, stream) in furthest_first {
+            for &section in &stream.sections {
+                let Some(tally) = &mut tallies[section] else { continue };
                 tally.ack(stream.node);
-                has_replica[group] |= !stream.is_fallback;
+                has_replica_vote[section] |= !stream.is_fallback;
 
-                if tally.decision() == Decision::Satisfied && has_replica[group] {
-                    tallies[group] = None;
-                    undecided -= 1;
+                // Fallbacks alone are not enough, because a listing says that all other keys have no value (C8).
+                if tally.decision() == Decision::Satisfied && has_replica_vote[section] {
+                    tallies[section] = None;
+                    sections_left -= 1;
                 }
             }
 
-            if undecided == 0 {
+            if sections_left == 0 {
                 return through.clone();
             }
         }

@@ -1,102 +1,131 @@
-//! Only one replica of a group provides a page with the values. The others send a digest of theirs, as in a read.
+//! Saves traffic when a listing returns the values of a group of keys, which are all in one partition.
 //!
-//! An equal digest stands for the same page. Otherwise its replica is asked for the page itself, and for all later ones.
+//! As in a read, only one replica, the *source*, sends its first page with the values. The other replicas send a digest
+//! of their first page. If a digest equals that of the source's page, the listing goes on as if that replica had sent
+//! the same page. Otherwise the replica is asked for the page itself. Later pages are always sent in full.
 
+use rondo_ring::NodeId;
 use rondo_storage::store::ListPage;
 
 use super::{List, ListAction, ListActions};
 use crate::Now;
-use crate::message::Want;
+use crate::message::{ListQuery, Want};
 
-/// The first pages of a listing, while they are compared.
+/// The first pages of a listing, while they are compared. Streams are named by their index.
 #[derive(Debug)]
-pub(super) struct Comparison {
+pub(super) struct DigestComparison {
     /// The stream that sends its page.
     source: usize,
     /// The number of streams that send digests.
-    others: usize,
-    /// Once the page is there: its digest, and a copy for each of these streams.
-    page: Option<(u64, Vec<ListPage>)>,
-    /// The digests that wait for it, with their streams.
+    digests_expected: usize,
+    source_page: Option<SourcePage>,
+    /// The digests that are not compared yet, each with its stream.
     waiting: Vec<(usize, u64)>,
 }
 
+/// The page that the source has sent.
+#[derive(Debug)]
+struct SourcePage {
+    digest: u64,
+    /// One copy of the page for each stream that sends a digest.
+    copies: Vec<ListPage>,
+}
+
+/// The request for the first page of a stream, before the driver sends it.
+struct FirstRequest<'a> {
+    node: NodeId,
+    stream: usize,
+    query: &'a mut ListQuery,
+}
+
 impl List {
-    /// Changes the first requests of a listing. All are equal, because a group has one partition.
+    /// Turns the first requests of a listing into requests for digests, except the source's. All of them ask for the
+    /// same page, because a group has one partition.
     pub(super) fn ask_for_digests(&mut self, first_actions: &mut ListActions) {
-        // A digest does not tell how far its replica has looked back.
-        if self.streams.iter().filter_map(|it| it.pending.as_ref()).any(|page| page.must_know_since.is_some()) {
+        if !self.replica_selection.with_values {
             return;
         }
 
-        if !self.asked.with_values {
+        // In a query, a replica may have to name the keys that have recently moved in the index (X7). A digest does not
+        // tell how far back its replica has looked.
+        let mut pending_pages = self.streams.iter().filter_map(|stream| stream.pending.as_ref());
+        if pending_pages.any(|page| page.must_know_since.is_some()) {
             return;
         }
 
-        let mut asked = Vec::new();
+        let mut requests = Vec::new();
         for action in first_actions {
             if let ListAction::Ask { from, stream, query, .. } = action {
-                asked.push((*from, *stream, query));
+                requests.push(FirstRequest { node: *from, stream: *stream, query });
             }
         }
 
-        // If this node is a replica, its own page serves. But while the group is being written, a digest can differ and cost
-        // a second round trip. With a far replica that takes too long, so one of the others sends its whole page.
+        // If this node is a replica, it is the source. But while the group is being written, a digest can differ and
+        // cost a second round trip. With a distant replica that takes too long, so one of the others sends its whole
+        // page too.
         let this = self.view.this();
-        if asked.iter().any(|(node, ..)| self.view.is_far(*node)) {
-            asked.retain(|(node, ..)| *node != this);
+        if requests.iter().any(|request| self.view.is_far(request.node)) {
+            requests.retain(|request| request.node != this);
         }
-        asked.sort_by_key(|(node, ..)| *node != this);
+        requests.sort_by_key(|request| request.node != this);
 
-        let mut asked = asked.into_iter();
-        let Some((_, source, _)) = asked.next() else { return };
-
-        let mut others = 0;
-        for (_, _, query) in asked {
-            query.want = Want::Digest;
-            others += 1;
+        let Some((source, others)) = requests.split_first_mut() else { return };
+        if others.is_empty() {
+            return;
         }
-        self.comparison = (others > 0).then(|| Comparison { source, others, page: None, waiting: Vec::new() });
+
+        for request in others.iter_mut() {
+            request.query.want = Want::Digest;
+        }
+        self.comparison = Some(DigestComparison {
+            source: source.stream,
+            digests_expected: others.len(),
+            source_page: None,
+            waiting: Vec::new(),
+        });
     }
 
     pub(super) fn on_digest(&mut self, stream: usize, digest: u64) {
         match &mut self.comparison {
             Some(comparison) => comparison.waiting.push((stream, digest)),
-            None => self.ask_again(stream),
+            None => self.ask_for_full_page(stream),
         }
     }
 
-    /// Keeps the page of a stream, if it is the one that the digests are compared with. `None` if the stream has failed.
+    /// Keeps the page of a stream if it is the source's first page. `page` is `None` if the request has failed.
     pub(super) fn keep_for_digests(&mut self, stream: usize, page: Option<&ListPage>) {
-        let Some(comparison) = self.comparison.as_mut().filter(|it| it.source == stream && it.page.is_none()) else {
+        let Some(comparison) = &mut self.comparison else { return };
+        if stream != comparison.source || comparison.source_page.is_some() {
             return;
-        };
-        match page {
-            Some(page) => comparison.page = Some((page.digest(), vec![page.clone(); comparison.others])),
-            None => self.wait_for_no_page(),
         }
+
+        let Some(page) = page else { return self.stop_waiting_for_source() };
+        let copies = vec![page.clone(); comparison.digests_expected];
+        comparison.source_page = Some(SourcePage { digest: page.digest(), copies });
     }
 
-    /// Takes the digests that can be compared by now.
+    /// Compares the digests that have arrived, once the source's page is there.
     pub(super) fn compare_digests(&mut self, now: Now) {
-        while let Some(Comparison { page: Some((of_page, copies)), waiting, .. }) = &mut self.comparison
+        while let Some(DigestComparison { source_page: Some(source_page), waiting, .. }) = &mut self.comparison
             && let Some((stream, digest)) = waiting.pop()
         {
-            match copies.pop().filter(|_| digest == *of_page) {
-                Some(page) => self.on_page(stream, Some(page), now),
-                None => self.ask_again(stream),
+            match source_page.copies.pop() {
+                Some(page) if digest == source_page.digest => self.on_page(stream, Some(page), now),
+                _ => self.ask_for_full_page(stream),
             }
         }
     }
 
-    /// Lets the other replicas send their own pages, if the one that was asked for has not come.
-    pub(super) fn wait_for_no_page(&mut self) {
-        if let Some(Comparison { waiting, .. }) = self.comparison.take_if(|it| it.page.is_none()) {
-            waiting.into_iter().for_each(|(stream, _)| self.ask_again(stream));
+    /// If the source's page has not come, gives up the comparison, so that the other replicas send their own pages.
+    pub(super) fn stop_waiting_for_source(&mut self) {
+        let Some(comparison) = self.comparison.take_if(|comparison| comparison.source_page.is_none()) else { return };
+        for (stream, _) in comparison.waiting {
+            self.ask_for_full_page(stream);
         }
     }
 
-    fn ask_again(&mut self, stream: usize) {
+    /// Forgets the stream's request for a digest. The listing then finds that the stream needs a page, and requests it.
+    fn ask_for_full_page(&mut self, stream: usize) {
         if let Some(stream) = self.streams.get_mut(stream) {
             stream.pending = None;
         }

@@ -1,4 +1,11 @@
-//! What the client is shown of a key, given the rows that the replicas have sent (C5, X2).
+//! Decides what a listing shows of one key, given the rows that the replicas have sent.
+//!
+//! The rows are merged first, and deleted or expired versions are filtered out afterwards. Otherwise a stale replica
+//! could bring a deleted value back (C5).
+//!
+//! In a *query* of an index, an index entry only *nominates* a key. Whether the key is a *hit*, and at which *position*
+//! in the index, also depends on the merged row (X2). A position consists of the encoded values of the indexed fields
+//! (the *terms*), followed by the key.
 
 use rondo_simulation::mutant;
 use rondo_storage::index::Search;
@@ -8,83 +15,101 @@ use smallvec::SmallVec;
 use super::{ListItem, ListRequest};
 
 /// What the replicas hold of one key, in the form in which they send it.
-pub(super) type Rows = SmallVec<Object, 3>;
+pub(super) type ReplicaRows = SmallVec<Object, 3>;
 
 impl ListRequest {
-    /// Judges a key of a listing without an index.
-    pub(super) fn evaluate_key(&self, key: &str, rows: Rows) -> Option<ListItem> {
-        self.shown(key, &merged(rows)?)
+    /// Evaluates a key of a listing without an index.
+    pub(super) fn evaluate_key(&self, key: &str, rows: ReplicaRows) -> Option<ListItem> {
+        let merged = merge(rows)?;
+        self.item_for(key, &merged)
     }
 
-    /// Judges a key that an index has nominated. The hit can have any position after the client's cursor.
+    /// Evaluates a key that an index has nominated. The hit can have any position after the client's cursor.
     pub(super) fn evaluate_nominated(
         &self,
         search: &Search,
         key: &str,
-        rows: Rows,
+        rows: ReplicaRows,
         majority: usize,
     ) -> Option<ListItem> {
         if mutant("believes the entries of an index") {
             return self.first_hit(key, rows);
         }
 
-        let merged = merged(rows.clone())?;
+        let merged = merge(rows.clone())?;
 
-        // A version that no majority has may never be decided. Only a read of the register can tell. Until then the key takes
-        // the first position that it may have, so that no answer ends before it by mistake.
+        // In a register, a version that no majority has may never take effect. Only a read of the register can tell.
+        // Until then the key takes the first position that it may have, so that no answer ends before it by mistake.
         if lacks_majority(&merged, &rows, majority) {
-            return Some(ListItem { is_unsettled: true, ..self.first_hit(key, rows)? });
+            let hit = self.first_hit(key, rows)?;
+            return Some(ListItem { is_unsettled: true, ..hit });
         }
 
         let is_merged_document = merged.is_document() && rows.iter().any(|row| *row != merged);
-        let mut hit = self.hit_anywhere(key, merged)?;
+        let mut hit = self.hit_ignoring_cursor(key, merged)?;
         if is_merged_document {
             self.move_to_an_entry(search, &mut hit, &rows);
         }
 
-        (!self.is_before_cursor(&hit.position)).then_some(hit)
+        if self.is_before_cursor(&hit.position) { None } else { Some(hit) }
     }
 
-    /// Judges one [reduced](Search::reduce) row of a query. `None` if the key is deleted or has expired, has too few versions, does not
-    /// match, or belongs to a page before the client's cursor.
+    /// Evaluates one [reduced](Search::reduce) row of a query. Returns `None` if the key is deleted or has expired, has
+    /// too few versions, does not match, or belongs to a page before the client's cursor.
     pub fn hit(&self, key: &str, row: Object) -> Option<ListItem> {
-        self.hit_anywhere(key, row).filter(|hit| !self.is_before_cursor(&hit.position))
+        let hit = self.hit_ignoring_cursor(key, row)?;
+        if self.is_before_cursor(&hit.position) { None } else { Some(hit) }
     }
 
-    fn hit_anywhere(&self, key: &str, row: Object) -> Option<ListItem> {
+    fn hit_ignoring_cursor(&self, key: &str, row: Object) -> Option<ListItem> {
         let search = self.selection.search.as_ref()?;
         let (terms, summary) = search.evaluate(row, self.selection.order, (self.now_us, self.conflict))?;
-        Some(ListItem { position: terms + key, ..self.shown(key, &summary)? })
+
+        let item = self.item_for(key, &summary)?;
+        Some(ListItem { position: terms + key, ..item })
     }
 
-    /// The first of the hits that the rows are by themselves.
-    fn first_hit(&self, key: &str, rows: Rows) -> Option<ListItem> {
+    /// Evaluates each row by itself, without merging, and returns the hit with the first position.
+    fn first_hit(&self, key: &str, rows: ReplicaRows) -> Option<ListItem> {
         let hits = rows.into_iter().filter_map(|row| self.hit(key, row));
         hits.min_by(|one, other| self.selection.order.compare(&one.position, &other.position))
     }
 
-    /// The merge of two documents can have a position that neither has, for example if each has removed the other's value. A page
-    /// with a cursor would find no entry there. So the hit takes the first position that the document has at a replica.
+    /// Makes sure that the hit has a position at which some replica has an index entry.
+    ///
+    /// The merge of two documents can have a position that neither has, for example if each has removed the other's
+    /// value. A page that continues from a cursor would find no entry there. So the hit takes the first position that
+    /// the document has at any replica.
     fn move_to_an_entry(&self, search: &Search, hit: &mut ListItem, rows: &[Object]) {
         let order = self.selection.order;
-        let entries = Vec::from_iter(rows.iter().flat_map(|row| search.positions_of(row, order).0));
-        if entries.iter().any(|terms| terms == search.terms_in(&hit.position)) {
+        let mut indexed_terms = Vec::new();
+        for row in rows {
+            let (terms_of_row, _) = search.positions_of(row, order);
+            indexed_terms.extend(terms_of_row);
+        }
+
+        let has_entry = indexed_terms.iter().any(|terms| terms == search.terms_in(&hit.position));
+        if has_entry {
             return;
         }
 
-        if let Some(first) = entries.into_iter().min_by(|one, other| order.compare(one, other)) {
+        if let Some(first) = indexed_terms.into_iter().min_by(|one, other| order.compare(one, other)) {
             hit.position = first + &hit.key;
         }
     }
 
-    fn shown(&self, key: &str, object: &Object) -> Option<ListItem> {
+    /// The item that shows this object, or `None` if the listing leaves the key out.
+    fn item_for(&self, key: &str, object: &Object) -> Option<ListItem> {
         let live: SmallVec<&Sibling, 4> = object.shown(self.now_us, self.conflict).collect();
         if self.only_siblings && live.len() < 2 {
             return None;
         }
 
+        // A key without a live version has no ETag, and is left out.
+        let etag = ETag::of(live.iter().map(|sibling| sibling.name()))?;
+
         Some(ListItem {
-            etag: ETag::of(live.iter().map(|sibling| sibling.name()))?,
+            etag,
             key: key.to_owned(),
             siblings: live.len(),
             bytes: live.iter().map(|sibling| sibling.summarized_bytes()).sum(),
@@ -95,9 +120,10 @@ impl ListRequest {
     }
 }
 
-fn merged(rows: Rows) -> Option<Object> {
+fn merge(rows: ReplicaRows) -> Option<Object> {
     let mut rows = rows.into_iter();
     let mut merged = rows.next()?;
+
     for row in rows {
         if merged != row {
             merged.merge(row);
@@ -106,12 +132,13 @@ fn merged(rows: Rows) -> Option<Object> {
     Some(merged)
 }
 
-/// Whether the key is a register whose last version too few replicas have.
+/// Whether the key is a register, and fewer than a majority of the replicas have its latest version.
 fn lacks_majority(merged: &Object, rows: &[Object], majority: usize) -> bool {
     if rows.iter().all(|row| row.register().is_none()) {
         return false;
     }
 
     let last_dot = |row: &Object| row.register().map(|version| version.dot);
-    rows.iter().filter(|row| last_dot(row) == last_dot(merged)).count() < majority
+    let holders = rows.iter().filter(|row| last_dot(row) == last_dot(merged)).count();
+    holders < majority
 }

@@ -1,10 +1,16 @@
-//! Positions in the order of a listing.
+//! How far a listing, or one replica's part in it, has come.
+//!
+//! A listing runs through the keys in ascending or descending order. [`Position`] hides the difference, so that the
+//! other files can compare progress with `<` and `>`. In a query of an index, the "keys" here are positions in that
+//! index.
 
 use std::cmp::Reverse;
 
 use rondo_storage::engine::Order;
 
-/// A position among the keys. Later positions are greater, in both orders. One listing has only one kind of them.
+/// A position among the keys. Later positions are greater, in both orders.
+///
+/// One listing uses either `UpTo` or `DownTo`, so the two are never compared with each other.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Position {
     /// Before the first key.
@@ -26,6 +32,7 @@ impl Position {
         }
     }
 
+    /// The last key before this position, as a cursor names it.
     pub(super) fn key(&self) -> Option<&str> {
         match self {
             Self::UpTo(key) | Self::DownTo(Reverse(key)) => Some(key),

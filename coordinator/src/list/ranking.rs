@@ -1,4 +1,7 @@
-//! The hits of a query, in the order of their positions (X3).
+//! Collects the hits of an index query, and puts them in order, each key once (X3).
+//!
+//! A *hit* is a key that matches the query. Its *position* in the index consists of the indexed values, followed by the
+//! key. A replica *nominates* a key by reporting an index entry for it.
 //!
 //! Replicas are read at different times, so a key is not always where a replica has nominated it:
 //!
@@ -6,8 +9,11 @@
 //! 2. A write raises it to 80, and n2 sends a page with that score.
 //! 3. At 80, n1 is asked for Ann. By then she has 90, a position that neither page has.
 //!
-//! So a key is judged once, at its first nomination, and takes the position that the merged row has. If that is further on, the
-//! hit waits until the query gets there.
+//! So a key is evaluated once, at its first nomination, and takes the position that the merged row has. If that
+//! position is further on, the hit waits until the query gets there.
+//!
+//! [`Ranking`] does this within one answer (one page of hits). [`QueryProgress`] carries it from one answer to the
+//! next.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -21,18 +27,19 @@ use crate::Now;
 
 /// The maximum number of keys that a response remembers.
 const KEYS_MAX: usize = 1_000_000;
-/// The memory of a key that was shown, and of a waiting hit besides its texts.
+/// The memory that it takes to remember a key that was shown.
 const SHOWN_BYTES: usize = 16;
+/// The memory of a waiting hit, without its key and its position.
 const WAITING_BYTES: usize = 256;
 
 /// What a response that spans several answers, such as a count or a stream, must remember so that it has each key once.
 #[derive(Clone, Debug)]
 pub struct QueryProgress {
-    /// A time before its first answer was requested.
+    /// A time before the first answer was requested.
     pub(super) began: Now,
     /// The client's cursor.
     after: Option<String>,
-    /// The hashes of the keys in its answers. Two keys have the same one with a probability of 2⁻⁶⁴.
+    /// The hashes of the keys in the answers so far. Two keys have the same hash with a probability of 2⁻⁶⁴.
     shown: BTreeSet<u64>,
     /// The hits that the last answer has left for later ones.
     waiting: Vec<ListItem>,
@@ -60,9 +67,12 @@ impl QueryProgress {
         }
     }
 
-    /// Goes on as a new request with a cursor would. A key that moves past this point may be repeated or missed.
+    /// Forgets the keys so far, and continues as a new request with a cursor would. A key that moves past this point
+    /// may be shown twice or missed.
     pub fn start_over(&mut self, now: Now) {
-        *self = Self { is_exact: false, ..Self::new(now, self.after.take()) };
+        let after = self.after.take();
+        *self = Self::new(now, after);
+        self.is_exact = false;
     }
 
     /// Whether the response has never [started over](Self::start_over).
@@ -70,7 +80,7 @@ impl QueryProgress {
         self.is_exact
     }
 
-    /// The approximate memory of what is remembered.
+    /// The approximate memory that this takes, in bytes.
     pub fn bytes(&self) -> usize {
         let waiting = self.waiting.iter().map(|item| WAITING_BYTES + item.key.len() + item.position.len());
         SHOWN_BYTES * self.shown.len() + waiting.sum::<usize>()
@@ -87,8 +97,14 @@ impl QueryProgress {
 impl ListRequest {
     /// Whether the position belongs to a page before the client's cursor.
     pub(super) fn is_before_cursor(&self, position: &str) -> bool {
-        let cursor = self.progress.as_ref().map_or(&self.after, |progress| &progress.after);
-        cursor.as_deref().is_some_and(|cursor| self.selection.order.compare(position, cursor).is_le())
+        // In a response of several answers, `self.after` is only where the previous answer has ended.
+        let cursor = match &self.progress {
+            Some(progress) => &progress.after,
+            None => &self.after,
+        };
+
+        let Some(cursor) = cursor else { return false };
+        self.selection.order.compare(position, cursor).is_le()
     }
 }
 
@@ -97,13 +113,13 @@ impl ListRequest {
 pub(super) struct Ranking {
     order: Order,
     progress: Option<Arc<QueryProgress>>,
-    /// The keys that were judged, whether they are hits or not.
+    /// The keys that were evaluated, whether they are hits or not.
     evaluated: HashSet<String>,
-    /// A quorum has reported everything up to here, and all keys that it nominated are judged.
+    /// A quorum has reported everything up to here, and all keys that it has nominated are evaluated.
     through: Position,
     /// The hits up to `through`, in any order.
     reached: Vec<ListItem>,
-    /// The hits beyond it.
+    /// The hits beyond `through`.
     waiting: BTreeMap<Position, ListItem>,
 }
 
@@ -118,22 +134,29 @@ impl Ranking {
             waiting: BTreeMap::new(),
         };
 
-        for hit in request.progress.iter().flat_map(|progress| &progress.waiting) {
-            ranking.add(&hit.key, Some(hit.clone()));
+        if let Some(progress) = &request.progress {
+            for hit in &progress.waiting {
+                ranking.add(&hit.key, Some(hit.clone()));
+            }
         }
         ranking
     }
 
-    /// Whether further nominations of this key are to be ignored.
+    /// Whether the key was evaluated for this answer, or shown in an earlier one. Further nominations of it are
+    /// ignored.
     pub(super) fn has_evaluated(&self, key: &str) -> bool {
-        let is_shown = |progress: &Arc<QueryProgress>| progress.shown.contains(&progress.hash_of(key));
-        self.evaluated.contains(key) || self.progress.as_ref().is_some_and(is_shown)
+        if self.evaluated.contains(key) {
+            return true;
+        }
+
+        let Some(progress) = &self.progress else { return false };
+        progress.shown.contains(&progress.hash_of(key))
     }
 
-    /// Takes the judgement of a key.
+    /// Records the outcome of evaluating a key. `hit` is `None` if the key does not match.
     pub(super) fn add(&mut self, key: &str, hit: Option<ListItem>) {
         let is_new = self.evaluated.insert(key.to_owned());
-        assert!(is_new, "X3: a key is judged once");
+        assert!(is_new, "X3: a key is evaluated once");
 
         let Some(hit) = hit else { return };
         if self.through.covers(&hit.position) {
@@ -143,8 +166,9 @@ impl Ranking {
         }
     }
 
-    /// Notes that all nominations of a quorum are judged up to a position.
-    pub(super) fn pass(&mut self, through: &Position) {
+    /// Notes that all nominations of a quorum are evaluated up to a position. The hits that were waiting for that
+    /// position can now enter the answer.
+    pub(super) fn advance_to(&mut self, through: &Position) {
         if *through <= self.through {
             return;
         }
@@ -161,7 +185,7 @@ impl Ranking {
         &self.through
     }
 
-    /// The number of hits that the answer can have by now.
+    /// The number of hits that are ready for the answer.
     pub(super) fn reached(&self) -> usize {
         self.reached.len()
     }
@@ -169,18 +193,22 @@ impl Ranking {
     /// Puts the first hits into the answer, and sets where the next answer begins.
     pub(super) fn finish(mut self, request: &ListRequest, answer: &mut ListAnswer) {
         self.reached.sort_by(|one, other| self.order.compare(&one.position, &other.position));
-        let surplus = self.reached.split_off(request.limit.min(self.reached.len()));
+        let shown = request.limit.min(self.reached.len());
+        let surplus = self.reached.split_off(shown);
 
         let end = match self.reached.last() {
-            // The last hit can be a key that has moved to before the beginning of this answer.
             Some(last) if !surplus.is_empty() => {
-                Position::after(last.position.clone(), self.order).max(request.beginning())
+                // The last hit can be a key that has moved to before the beginning of this answer. The next answer must
+                // not go back there.
+                let after_last = Position::after(last.position.clone(), self.order);
+                after_last.max(request.beginning())
             }
             _ => self.through,
         };
 
         answer.next = end.key().map(str::to_owned);
         answer.items = self.reached;
+
         answer.waiting = surplus.into_iter().chain(self.waiting.into_values()).collect();
         for hit in &answer.waiting {
             answer.envelopes.remove(&hit.key);
@@ -189,15 +217,17 @@ impl Ranking {
 }
 
 impl ListAnswer {
-    /// Adds a hit that was [unsettled](ListItem::is_unsettled) and has been read again. It may now belong to a later answer.
+    /// Adds a hit that was [unsettled](ListItem::is_unsettled) and has been read again. It may now belong to a later
+    /// answer.
     pub fn place(&mut self, hit: ListItem, order: Order) {
-        if self.next.as_ref().is_some_and(|next| order.compare(&hit.position, next).is_gt()) {
+        let is_beyond_end = self.next.as_ref().is_some_and(|next| order.compare(&hit.position, next).is_gt());
+        if is_beyond_end {
             self.waiting.push(hit);
             return;
         }
 
-        let place = self.items.partition_point(|item| order.compare(&item.position, &hit.position).is_lt());
-        self.items.insert(place, hit);
+        let index = self.items.partition_point(|item| order.compare(&item.position, &hit.position).is_lt());
+        self.items.insert(index, hit);
     }
 
     /// Extends the answer of a query with the one that continues it.

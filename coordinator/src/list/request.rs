@@ -1,4 +1,11 @@
-//! What a client asks of a listing, and what it gets.
+//! The request for a listing, and its answer.
+//!
+//! One [`ListRequest`] gets one page of keys, a [`ListAnswer`]. A response to a client, such as a count or a stream,
+//! can span several answers. With a delimiter, the keys that share a prefix up to the delimiter are shown as one
+//! *folder*.
+//!
+//! A *query* is a listing in the order of a secondary index. A key that matches is a *hit*, and its *position* in the
+//! index consists of the indexed values, followed by the key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +28,7 @@ pub struct ListRequest {
     pub bucket: String,
     /// The keys and their order. A descending order needs cluster version 7.
     pub selection: Selection,
-    /// Whether only keys with several versions count, also for folders.
+    /// Whether to show only the keys that have siblings, and the folders that have such keys.
     pub only_siblings: bool,
     /// The key after which the listing begins.
     pub after: Option<String>,
@@ -29,9 +36,9 @@ pub struct ListRequest {
     pub progress: Option<Arc<QueryProgress>>,
     /// The maximum number of keys and folders in the answer, at least 1.
     pub limit: usize,
-    /// The N with which the bucket began. The topology has it once it was resized.
+    /// The N with which the bucket began. If N has changed since, the topology has the current one.
     pub n: FirstN,
-    /// R: the replicas of each partition that must report.
+    /// R: how many replicas of each partition that must report.
     pub r: ConsistencyLevel,
     /// The nodes that count towards R. Fallbacks do so only within a [group](Self::group).
     pub quorum: QuorumKind,
@@ -54,20 +61,20 @@ pub struct ListAnswer {
     pub next: Option<String>,
     /// Whether a replica has reported a value. Another replica may have had its tombstone.
     pub has_met_values: bool,
-    /// A key of which a replica has reported an intent. Its transaction may yet give it a value.
+    /// A key on which a replica has reported a transaction's intent. The transaction may yet give the key a value.
     pub locked: Option<String>,
-    /// In a search: whether a replica has reported that some key exceeds a limit of the index.
+    /// In a query: whether a replica has reported that some key exceeds a limit of the index.
     pub has_skipped: bool,
-    /// In a query: the hits that were judged already, but belong to later answers.
+    /// In a query: the hits that were already evaluated, but belong to later answers.
     pub waiting: Vec<ListItem>,
-    /// In a listing of a group [with values](Selection::with_values): the envelopes on which the replicas agree, by key. A read
-    /// would have returned the same. The caller reads the other keys.
+    /// In a listing of a group [with values](Selection::with_values): the envelopes on which the replicas agree, by
+    /// key. A read would have returned the same. The caller reads the other keys.
     pub envelopes: BTreeMap<String, Bytes>,
     /// In a listing of a group: the votes on its keys.
     pub votes: Option<ListVotes>,
 }
 
-/// What a [`ReadAnswer`](crate::ReadAnswer) tells of its quorum, for a page.
+/// The quorum behind a page. A [`ReadAnswer`](crate::ReadAnswer) tells the same for one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListVotes {
     /// The number of votes that each key has at least.
@@ -93,7 +100,7 @@ pub struct ListItem {
     pub modified_us: u64,
     /// In a query: its position in the index. Otherwise empty.
     pub position: String,
-    /// In a query: whether it is a register on which the replicas differ. The caller must read the key, judge it
+    /// In a query: whether it is a register on which the replicas differ. The caller must read the key, evaluate it
     /// [again](ListRequest::hit), and [place](ListAnswer::place) it.
     pub is_unsettled: bool,
 }
@@ -106,7 +113,10 @@ impl ListRequest {
 
     /// The position after which the answer begins.
     pub(super) fn beginning(&self) -> Position {
-        self.after.clone().map_or(Position::Start, |key| Position::after(key, self.selection.order))
+        match &self.after {
+            Some(key) => Position::after(key.clone(), self.selection.order),
+            None => Position::Start,
+        }
     }
 }
 

@@ -1,4 +1,15 @@
-//! The keys that one replica holds of some partitions, in order, page by page.
+//! One replica's part in a listing: the keys that it holds of some partitions, in order, page by page.
+//!
+//! A [`ReplicaStream`] checks each page, buffers its rows until the listing has decided their keys, and tracks how far
+//! the replica *votes*, which is as far as it has told what it holds. Two things keep it from voting up to the end of
+//! its last page:
+//!
+//! - A *hole*. A listing with a delimiter shows all keys with the same prefix as one folder, so the replica sends only
+//!   the first key of each folder. If that key turns out to be deleted, the stream must go back for the rest.
+//! - *Unclear* keys. Pages leave out deleted keys, so a replica is asked by name for keys that only others have
+//!   reported.
+//!
+//! In a *query* of an index, the "keys" of a stream are positions in that index.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -9,21 +20,23 @@ use rondo_storage::store::{ListPage, Listed, Selection};
 use rondo_storage::versions::Object;
 
 use crate::Now;
-use crate::list::cover::GroupId;
+use crate::list::cover::SectionId;
 use crate::list::position::Position;
 
-/// The rest of a folder, which a replica has left out because it has a value of a key before.
+/// The rest of a folder, which a replica has left out because it has already sent a key of that folder.
 #[derive(Debug)]
 struct Hole {
-    /// Just after that key.
+    /// Just after the key that was sent.
     begin: Position,
+    /// The end of the folder.
     end: Position,
 }
 
 /// What a replica holds of a key.
 #[derive(Debug)]
-pub(super) struct Row {
+pub(super) struct ReportedRow {
     pub(super) summary: Object,
+    /// The object with its values, if the listing has asked for them.
     pub(super) envelope: Option<Bytes>,
 }
 
@@ -32,12 +45,24 @@ pub(super) struct Row {
 pub(super) struct PendingPage {
     /// The position after which the page begins.
     pub(super) after: Position,
-    /// When other replicas are asked as well, or `None` if they were.
+    /// When the page becomes late, so that other replicas are asked as well. `None` once that has happened.
     pub(super) late_at: Option<Now>,
     /// The keys that were asked for by name. Empty for an ordinary page.
     pub(super) keys: Vec<String>,
     /// In a query: the page counts only if the replica knows of all keys that have moved since this time (X7).
     pub(super) must_know_since: Option<Now>,
+}
+
+impl PendingPage {
+    /// In a query: whether the replica may have forgotten keys that moved out of this page while the query ran (X7).
+    pub(super) fn may_miss_moved_keys(&self, page: &ListPage, now: Now) -> bool {
+        let Some(since) = self.must_know_since else { return false };
+        let Some(departed) = &page.departed else { return false };
+
+        // The page was read before now. So it has certainly looked back far enough if that span reaches from now back
+        // to the required time.
+        departed.looked_back.saturating_add(since) < now
+    }
 }
 
 /// The stream of one replica.
@@ -46,23 +71,25 @@ pub(super) struct ReplicaStream {
     pub(super) node: NodeId,
     /// A fallback is asked for its hints.
     pub(super) is_fallback: bool,
-    pub(super) groups: Vec<GroupId>,
+    /// The sections of the [cover](super::cover::Cover) on which the replica votes.
+    pub(super) sections: Vec<SectionId>,
     pub(super) partitions: PartitionSet,
     /// The replica has reported every key with a value up to here, except in `holes`. What it holds beyond is unknown.
     pub(super) reported: Position,
     /// In order. The replica votes only up to the first one.
     holes: VecDeque<Hole>,
     order: Order,
-    /// Keys in this range that only others have reported. The replica may have deleted them, so it is asked for its
-    /// tombstones. It does not vote until it has answered.
+    /// Keys up to `reported` that only other replicas have sent. This replica may have deleted them, so it is asked for
+    /// its tombstones. It does not vote until it has replied.
     pub(super) unclear: Vec<String>,
-    /// The keys that the replica was asked for by name. If it has sent no row for one of them, it never had it.
+    /// The keys that the replica was asked for by name. If it has sent no row for one of them, it holds nothing of that
+    /// key.
     clarified: BTreeSet<String>,
     pub(super) pending: Option<PendingPage>,
     /// The earliest time to request the next page.
     pub(super) ask_from: Now,
     /// Rows that were not used yet, in order, none beyond `reported`.
-    rows: VecDeque<(String, Row)>,
+    rows: VecDeque<(String, ReportedRow)>,
     /// In a query: the positions that keys have left, in order. The replica has sent no rows with them.
     departed: VecDeque<String>,
     /// When the first page was requested.
@@ -72,11 +99,11 @@ pub(super) struct ReplicaStream {
 }
 
 impl ReplicaStream {
-    pub(super) fn new(node: NodeId, groups: Vec<GroupId>, partitions: PartitionSet, order: Order) -> Self {
+    pub(super) fn new(node: NodeId, sections: Vec<SectionId>, partitions: PartitionSet, order: Order) -> Self {
         Self {
             node,
             is_fallback: false,
-            groups,
+            sections,
             partitions,
             reported: Position::Start,
             holes: VecDeque::new(),
@@ -99,33 +126,60 @@ impl ReplicaStream {
 
     /// Returns true if something must be requested, now or at `ask_from`: unclear keys or the next page.
     pub(super) fn needs_page(&self) -> bool {
+        if !self.is_alive() || self.pending.is_some() {
+            return false;
+        }
+        if !self.unclear.is_empty() {
+            return true;
+        }
+
         let is_used_up = self.head().is_none() && self.holes.is_empty();
-        let has_more = self.reported != Position::End && is_used_up && !self.partitions.is_empty();
-        self.is_alive() && self.pending.is_none() && (!self.unclear.is_empty() || has_more)
+        let has_more = self.reported != Position::End && !self.partitions.is_empty();
+        is_used_up && has_more
+    }
+
+    /// Returns true if a page is about to be requested, or was requested and is not late yet.
+    pub(super) fn expects_timely_page(&self) -> bool {
+        match &self.pending {
+            Some(pending) => pending.late_at.is_some(),
+            None => self.needs_page(),
+        }
     }
 
     /// The position up to which the replica votes, if all keys up to `decided` are decided.
     pub(super) fn votes_through<'a>(&'a self, decided: &'a Position) -> &'a Position {
-        let known = self.holes.front().map_or(&self.reported, |hole| &hole.begin);
+        let known = match self.holes.front() {
+            Some(first_hole) => &first_hole.begin,
+            None => &self.reported,
+        };
+
+        // With unclear keys, the replica votes on no further key.
         if self.unclear.is_empty() { known } else { decided.min(known) }
     }
 
     /// Returns true if the replica votes on this key, but has sent no row for it and may have a tombstone.
     pub(super) fn may_have_deleted(&self, key: &str, token: Token) -> bool {
-        let votes = self.is_alive() && self.unclear.is_empty() && self.partitions.covers(token);
-        votes && self.reported.covers(key) && !self.has_row(key) && !self.clarified.contains(key)
+        let is_voting = self.is_alive() && self.unclear.is_empty();
+        let has_passed_key = self.partitions.covers(token) && self.reported.covers(key);
+        if !is_voting || !has_passed_key {
+            return false;
+        }
+
+        !self.has_row(key) && !self.clarified.contains(key)
     }
 
     /// Returns true for a fallback that has reported everything up to this key, and no row of it.
     pub(super) fn has_no_hint_of(&self, key: &str) -> bool {
-        self.is_fallback && self.is_alive() && self.reported.covers(key) && !self.has_row(key)
+        let is_voting_fallback = self.is_fallback && self.is_alive();
+        is_voting_fallback && self.reported.covers(key) && !self.has_row(key)
     }
 
     fn has_row(&self, key: &str) -> bool {
-        self.place_of(key).is_ok()
+        self.search_rows(key).is_ok()
     }
 
-    fn place_of(&self, key: &str) -> Result<usize, usize> {
+    /// The index of the key's row, or else the index at which it would be inserted.
+    fn search_rows(&self, key: &str) -> Result<usize, usize> {
         self.rows.binary_search_by(|(row, _)| self.order.compare(row.as_str(), key))
     }
 
@@ -135,7 +189,8 @@ impl ReplicaStream {
         self.rows.iter().filter(move |(_, row)| is_live(&row.summary)).map(|(key, _)| key.as_str())
     }
 
-    /// In a query: the positions that were not used yet, in no order.
+    /// In a query: the positions that the replica has reported and that are not decided yet, in no order. Each
+    /// *nominates* its key as a possible hit.
     pub(super) fn nominations(&self) -> impl Iterator<Item = &str> {
         self.rows.iter().map(|(position, _)| position).chain(&self.departed).map(String::as_str)
     }
@@ -151,94 +206,142 @@ impl ReplicaStream {
         self.unclear.clear();
     }
 
-    /// Takes the requested page and returns the partitions on which the replica does not vote. Returns `None` if the
-    /// page is invalid: its keys must be in order, have the prefix, and be after the requested position.
+    /// Takes the requested page, and returns the partitions in which the replica is not trusted. Returns `None` if the
+    /// page is invalid.
     pub(super) fn on_page(&mut self, mut page: ListPage, bucket: &str, selection: &Selection) -> Option<PartitionSet> {
-        let PendingPage { after, keys: asked, .. } = self.pending.take()?;
-        let token = |key: &str| selection.token_of(bucket, key);
-        if !asked.is_empty() {
-            return self.on_clarified(page, asked, token);
+        let PendingPage { after, keys: asked_by_name, .. } = self.pending.take()?;
+        let token_of = |key: &str| selection.token_of(bucket, key);
+        if !asked_by_name.is_empty() {
+            return self.on_clarified(page, asked_by_name, token_of);
         }
-        let through = page.through.take().map_or(Position::End, |key| Position::after(key, self.order));
-        let departed = page.departed.take().unwrap_or_default().positions;
 
-        let are_valid = |keys: Vec<&str>| {
-            let is_inside = |key: &&str| selection.has_prefix(key) && !after.covers(key) && through.covers(key);
-            keys.is_sorted_by(|one, next| self.order.compare(one, next).is_lt()) && keys.iter().all(is_inside)
+        let through = match page.through.take() {
+            Some(key) => Position::after(key, self.order),
+            None => Position::End,
         };
-        let is_valid = are_valid(page.rows.iter().map(|row| row.key.as_str()).collect())
-            && are_valid(page.skips.iter().map(String::as_str).collect())
-            && are_valid(departed.iter().map(String::as_str).collect());
-        if !is_valid || through <= after || page.untrusted.of() != self.partitions.of() {
+        if !self.is_valid_page(&page, selection, &after, &through) {
             return None;
         }
 
-        self.departed.extend(departed);
+        if let Some(departed) = page.departed.take() {
+            self.departed.extend(departed.positions);
+        }
+
+        // After each of these keys, the replica has skipped the rest of the folder.
         for key in std::mem::take(&mut page.skips) {
-            let end = Position::after(selection.last_in(selection.folder_of(&key)?), self.order);
-            self.holes.push_back(Hole { begin: Position::after(key, self.order), end });
+            let folder = selection.folder_of(&key)?;
+            let end = Position::after(selection.last_in(folder), self.order);
+            let begin = Position::after(key, self.order);
+            self.holes.push_back(Hole { begin, end });
         }
 
         // Below cluster version 7, replicas do not know where the listing ends.
         page.rows.retain(|row| !selection.ends_before(&row.key));
         let has_ended = through.key().is_some_and(|key| selection.ends_before(key));
         self.reported = if has_ended { Position::End } else { through };
-        Some(self.take_rows(page, token))
+
+        Some(self.take_rows(page, token_of))
     }
 
-    /// Takes the rows of the unclear keys.
+    /// Whether a page that reaches from `after` to `through` makes progress, is for the same ring, and has valid keys.
+    fn is_valid_page(&self, page: &ListPage, selection: &Selection, after: &Position, through: &Position) -> bool {
+        if through <= after || page.untrusted.of() != self.partitions.of() {
+            return false;
+        }
+
+        let rows = page.rows.iter().map(|row| row.key.as_str());
+        let skips = page.skips.iter().map(String::as_str);
+        let departed = page.departed.iter().flat_map(|departed| &departed.positions).map(String::as_str);
+
+        let is_inside = |key: &str| selection.has_prefix(key) && !after.covers(key) && through.covers(key);
+        self.are_valid_keys(rows, is_inside)
+            && self.are_valid_keys(skips, is_inside)
+            && self.are_valid_keys(departed, is_inside)
+    }
+
+    /// Whether the keys are strictly in order, and all inside their page.
+    fn are_valid_keys<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a str> + Clone,
+        is_inside: impl Fn(&'a str) -> bool,
+    ) -> bool {
+        let is_in_order = keys.clone().is_sorted_by(|one, next| self.order.compare(one, next).is_lt());
+        is_in_order && keys.into_iter().all(is_inside)
+    }
+
+    /// Takes the rows of the unclear keys, which were asked for by name. Returns the same as
+    /// [`on_page`](Self::on_page).
     fn on_clarified(
         &mut self,
         mut page: ListPage,
         mut asked: Vec<String>,
-        token: impl Fn(&str) -> Token,
+        token_of: impl Fn(&str) -> Token,
     ) -> Option<PartitionSet> {
+        // The page may end before the last key that was asked for.
         if let Some(through) = &page.through {
-            asked.truncate(asked.iter().position(|key| key == through)? + 1);
+            let last_answered = asked.iter().position(|key| key == through)?;
+            asked.truncate(last_answered + 1);
         }
-        if !page.rows.iter().all(|row| asked.contains(&row.key)) || page.untrusted.of() != self.partitions.of() {
+
+        let has_only_asked_keys = page.rows.iter().all(|row| asked.contains(&row.key));
+        if !has_only_asked_keys || page.untrusted.of() != self.partitions.of() {
             return None;
         }
+
         self.unclear.clear();
-        // The stream may have gone back into a hole meanwhile.
+
+        // The stream may have gone back into a hole since the request. Keys beyond that point will be reported again.
         page.rows.retain(|row| self.reported.covers(&row.key));
         self.clarified.extend(asked.into_iter().filter(|key| self.reported.covers(key)));
-        Some(self.take_rows(page, token))
+
+        Some(self.take_rows(page, token_of))
     }
 
-    /// Adds rows in their order. Returns the partitions on which the replica does not vote.
-    fn take_rows(&mut self, page: ListPage, token: impl Fn(&str) -> Token) -> PartitionSet {
-        let mut lost = page.untrusted;
+    /// Adds the rows of a page in their order. Returns the partitions in which the replica is not trusted, and which
+    /// are no longer part of this stream.
+    fn take_rows(&mut self, page: ListPage, token_of: impl Fn(&str) -> Token) -> PartitionSet {
+        let mut untrusted = page.untrusted;
         for Listed { key, summary, envelope } in page.rows {
-            match (summary, self.place_of(&key)) {
-                (Some(summary), Err(place)) => self.rows.insert(place, (key, Row { summary, envelope })),
-                (Some(_), Ok(_)) => {}
-                (None, _) => lost.insert(self.partitions.of().partition_of(token(&key))),
+            let Some(summary) = summary else {
+                // The object is damaged at this replica, which therefore loses its vote on the whole partition.
+                let partition = self.partitions.of().partition_of(token_of(&key));
+                untrusted.insert(partition);
+                continue;
+            };
+
+            if let Err(index) = self.search_rows(&key) {
+                self.rows.insert(index, (key, ReportedRow { summary, envelope }));
             }
         }
-        lost.iter().for_each(|partition| self.partitions.remove(partition));
-        let partitions = &self.partitions;
-        self.rows.retain(|(key, _)| partitions.covers(token(key)));
-        self.departed.retain(|position| partitions.covers(token(position)));
-        lost
-    }
 
-    /// Returns the next key.
-    pub(super) fn head(&self) -> Option<&str> {
-        let fronts = self.rows.front().map(|(key, _)| key).into_iter().chain(self.departed.front());
-        fronts.min_by(|one, other| self.order.compare(one, other)).map(String::as_str)
-    }
-
-    /// Takes what the replica holds of the key, if that is the next one.
-    pub(super) fn pop(&mut self, key: &str) -> Option<Row> {
-        if self.rows.front().is_none_or(|(first, _)| first != key) {
-            return None;
+        for partition in untrusted.iter() {
+            self.partitions.remove(partition);
         }
-        self.rows.pop_front().map(|(_, row)| row)
+        self.rows.retain(|(key, _)| self.partitions.covers(token_of(key)));
+        self.departed.retain(|position| self.partitions.covers(token_of(position)));
+
+        untrusted
     }
 
-    /// Drops the rows and holes up to a position that is decided. If the position is in a hole, its folder has shown no
-    /// key yet. The stream then goes back, so that its next page begins there.
+    /// Returns the next key: that of the first row, or the first position that a key has left.
+    pub(super) fn head(&self) -> Option<&str> {
+        let first_row = self.rows.front().map(|(key, _)| key.as_str());
+        let first_departed = self.departed.front().map(String::as_str);
+
+        match (first_row, first_departed) {
+            (Some(row), Some(departed)) if self.order.compare(row, departed).is_gt() => Some(departed),
+            (Some(row), _) => Some(row),
+            (None, departed) => departed,
+        }
+    }
+
+    /// Takes what the replica holds of the key, if that is the stream's first row.
+    pub(super) fn pop(&mut self, key: &str) -> Option<ReportedRow> {
+        let (_, row) = self.rows.pop_front_if(|(first, _)| first == key)?;
+        Some(row)
+    }
+
+    /// Drops the rows and holes up to a position that is decided.
     pub(super) fn skip(&mut self, through: &Position) {
         while self.rows.front().is_some_and(|(key, _)| through.covers(key)) {
             self.rows.pop_front();
@@ -249,7 +352,13 @@ impl ReplicaStream {
         while self.holes.front().is_some_and(|hole| hole.end <= *through) {
             self.holes.pop_front();
         }
-        if let Some(hole) = self.holes.front().filter(|hole| hole.begin <= *through) {
+
+        // Showing a folder decides all of it. So if the position is inside a hole, no key of that folder could be shown
+        // yet, and the keys that the replica has left out are needed. The stream goes back, and its next page begins
+        // there.
+        if let Some(hole) = self.holes.front()
+            && hole.begin <= *through
+        {
             self.reported = hole.begin.clone();
             self.rows.clear();
             self.holes.clear();
