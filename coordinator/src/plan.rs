@@ -1,12 +1,17 @@
-//! The replicas of a key in the order in which they are asked, and the quorum over them.
+//! The plan of one request: the replicas of its key in the order in which they are asked, and the quorum over them.
 //!
-//! While a partition moves, it has replicas that take its writes, but are not asked by reads. They lack older writes, or
-//! give the partition up. So they never coordinate a write or judge a condition.
+//! Each read and write makes a [`Plan`] when it starts, from this node's view of the cluster. The plan also holds the
+//! votes that have arrived. If a replica reports that the partition has moved, the plan switches to the new replicas.
+//!
+//! The *read set* is the replicas that serve reads. While a partition moves, it also has *write-only* replicas, which
+//! still lack older writes or are giving up the partition. They never coordinate a write or evaluate a condition. The
+//! *write set* is both kinds together.
 
 mod fallbacks;
 mod leaders;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rondo_ring::view::NodeList;
 use rondo_ring::{Epoch, Liveness, NodeId, Phase, Replication, ReplicationFactor, Responsiveness, Token, View};
@@ -17,10 +22,10 @@ use crate::fitness::liveness;
 use crate::message::{MovedReplicas, ZonedNode};
 use crate::quorum::Quorum;
 use crate::sites::site_of_zone;
-pub(crate) use fallbacks::{FOR_SILENCE_MAX, Fallbacks};
+pub(crate) use fallbacks::{FALLBACKS_FOR_SILENCE_MAX, Fallbacks};
 pub(crate) use leaders::Votes;
 
-/// The maximum number of moves that a request follows. A partition changes hands in three steps.
+/// The maximum number of moves that a request follows. Moving a partition takes three steps.
 const MOVES_MAX: u8 = 4;
 
 /// A replica of the key, and its liveness when the request began.
@@ -35,11 +40,12 @@ pub(crate) struct PlannedReplica {
 /// The votes that a request needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Purpose {
-    /// R votes of the replicas that reads ask.
+    /// R votes from the read set.
     Read(ConsistencyLevel),
-    /// A majority of these replicas, and one of those in the client's site. Four of six can miss two of three.
+    /// A majority of the read set, and also a majority of its replicas in the client's site. The first alone is not
+    /// enough: four of six replicas can miss a write to two of the three in one site.
     ReadBothMajorities,
-    /// W acknowledgements, while the partition moves of its old and of its new replicas.
+    /// W acknowledgements. While the partition moves, W of its old replicas and W of its new ones.
     Write(ConsistencyLevel),
 }
 
@@ -54,29 +60,71 @@ pub(crate) struct Scope {
     pub(crate) entry: NodeId,
 }
 
-/// The replicas of a key, and the quorum over them. Created from one view, so a request never mixes two layouts. It changes
-/// only if a replica reports newer replicas ([`follow`](Self::follow)).
+/// The replicas of a key, and the quorum over them. A plan is created from one view, so a request never mixes two
+/// layouts. Its replicas change only if a replica reports newer ones ([`follow`](Self::follow)).
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) this: NodeId,
-    /// The epoch that last changed who serves the partition. Replicas that know other replicas refuse operations with it.
+    /// The epoch in which the partition's replicas last changed. It is sent with each operation, so that a node that
+    /// knows of other replicas can refuse.
     pub(crate) epoch: Epoch,
     /// How far the partition has moved.
     pub(crate) phase: Phase,
-    /// The replicas that reads ask: this node, then nodes believed to be up, suspect and down. Among equals, nodes of this
-    /// node's zone come first, then those of its site. A local quorum puts other sites last. A node that has stalled lately comes
-    /// after the others at its distance.
+    /// The replicas that serve reads. This node comes first, and the others follow in their [`AskOrder`].
     pub(crate) read_set: SmallVec<PlannedReplica, 3>,
-    /// The replicas that only take writes. Mostly none.
+    /// The replicas that only take writes. Empty unless the partition is moving.
     pub(crate) write_only: SmallVec<PlannedReplica, 1>,
     pub(crate) quorum: Quorum,
     pub(crate) scope: Scope,
     /// The replicas that a replica has reported. They replace those of the view.
     reported: Option<Box<MovedReplicas>>,
+    /// How many moves the request has followed.
     moves: u8,
 }
 
+/// The replicas of a partition, according to this node's view or to another replica's report.
+#[derive(Clone, Copy)]
+struct ReplicaSets<'a> {
+    epoch: Epoch,
+    phase: Phase,
+    /// The replicas that serve reads.
+    read: &'a [NodeId],
+    /// The second set of replicas while the partition moves. It can overlap `read`.
+    other: &'a [NodeId],
+}
+
+/// The sort key that decides which of the other replicas is asked first. Earlier fields take precedence, and `false`
+/// comes before `true`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct AskOrder {
+    is_outside_local_quorum: bool,
+    /// Up, then suspect, then down.
+    liveness: Liveness,
+    is_stalled: bool,
+    is_in_other_site: bool,
+    distance: Duration,
+    /// Whether the node has stalled within the last seconds.
+    is_lagging: bool,
+    is_in_other_zone: bool,
+}
+
+impl PlannedReplica {
+    fn new(node: NodeId, rank: usize, view: &View) -> Self {
+        Self { node, liveness: liveness(view, node), rank: rank as u8 }
+    }
+}
+
+impl Purpose {
+    fn level(self) -> ConsistencyLevel {
+        match self {
+            Self::Read(level) | Self::Write(level) => level,
+            Self::ReadBothMajorities => ConsistencyLevel::LocalQuorum,
+        }
+    }
+}
+
 impl Plan {
+    /// Plans a request whose client has asked this node.
     pub(crate) fn new(view: &Arc<View>, token: Token, n: impl Into<Replication>, purpose: Purpose) -> Self {
         Self::for_client_of(view.this(), view, token, n.into(), purpose)
     }
@@ -90,71 +138,82 @@ impl Plan {
         purpose: Purpose,
     ) -> Self {
         let placement = view.placement(token, n);
-        let sets = (placement.read_set(), placement.other_set().unwrap_or_default());
+        let sets = ReplicaSets {
+            epoch: placement.since,
+            phase: placement.phase,
+            read: placement.read_set(),
+            other: placement.other_set().unwrap_or_default(),
+        };
+
         let scope = Scope { view: view.clone(), token, n: placement.n, purpose, entry };
-        Self::over(scope, (placement.since, placement.phase), sets, |node| view.zone(node))
+        Self::with_replicas(scope, sets, |node| view.zone(node))
     }
 
+    /// Plans a request for the replicas that another replica has reported, which the view may not know yet.
     fn as_reported(scope: Scope, moved: &MovedReplicas) -> Self {
         let scope = Scope { n: moved.n.unwrap_or(scope.n), ..scope };
-        let first = |set: &[ZonedNode], n: ReplicationFactor| -> NodeList {
-            set.iter().take(n.get().into()).map(|replica| replica.node).collect()
-        };
         let (read_n, other_n) = scope.n.in_phase(moved.phase);
-        let (read, other) = (first(&moved.read_set, read_n), first(&moved.other_set, other_n));
-        let zoned = || moved.read_set.iter().chain(&moved.other_set);
-        let zone = |node| zoned().find(|replica| replica.node == node).map_or("", |replica| &replica.zone);
-        Self {
-            reported: Some(Box::new(moved.clone())),
-            ..Self::over(scope, (moved.since, moved.phase), (&read, &other), zone)
-        }
+        let read = first_nodes(&moved.read_set, read_n);
+        let other = first_nodes(&moved.other_set, other_n);
+        let sets = ReplicaSets { epoch: moved.since, phase: moved.phase, read: &read, other: &other };
+
+        let plan = Self::with_replicas(scope, sets, |node| reported_zone(moved, node));
+        Self { reported: Some(Box::new(moved.clone())), ..plan }
     }
 
-    fn over<'a>(
-        scope: Scope,
-        (epoch, phase): (Epoch, Phase),
-        (read, other): (&[NodeId], &[NodeId]),
-        zone_of: impl Fn(NodeId) -> &'a str,
-    ) -> Self {
-        let (view, none): (&View, &[NodeId]) = (&scope.view, &[]);
-        let (this, own_zone) = (view.this(), view.zone(view.this()));
-        let (level, other) = match scope.purpose {
-            Purpose::Read(level) => (level, none),
-            Purpose::ReadBothMajorities => (ConsistencyLevel::LocalQuorum, none),
-            Purpose::Write(level) => (level, other),
-        };
-        let (site_of, site) = (|node| site_of_zone(zone_of(node)), site_of_zone(view.zone(scope.entry)));
-        let is_local = level == ConsistencyLevel::LocalQuorum;
-        // A node that has just joined or left may be in any site.
-        let level = if is_local && site.is_empty() { ConsistencyLevel::EachQuorum } else { level };
-        let (read_n, other_n) = scope.n.in_phase(phase);
-        let mut quorum = Quorum::new(read_n, level, read, site_of, site);
-        if !other.is_empty() {
-            quorum.add_set(other_n, level, other, site_of, site);
-        } else if matches!(scope.purpose, Purpose::ReadBothMajorities) {
-            quorum.add_set(read_n, ConsistencyLevel::Quorum, read, site_of, site);
+    fn with_replicas<'a>(scope: Scope, mut sets: ReplicaSets<'_>, zone_of: impl Fn(NodeId) -> &'a str) -> Self {
+        let view: &View = &scope.view;
+        let this = view.this();
+
+        // Only a write involves the second set of replicas.
+        if !matches!(scope.purpose, Purpose::Write(_)) {
+            sets.other = &[];
         }
-        let replica = |(place, &node): (usize, &NodeId)| PlannedReplica {
-            node,
-            liveness: liveness(view, node),
-            rank: place as u8,
-        };
-        let own_site = if scope.entry == this { site } else { site_of_zone(own_zone) };
-        let order = |replica: &PlannedReplica| {
-            let zone = zone_of(replica.node);
-            let is_far = zone != own_zone && site_of_zone(zone) != own_site;
-            let is_lagging = view.responsiveness(replica.node) != Responsiveness::Prompt;
-            let remoteness = (is_far, view.distance(replica.node), is_lagging, zone != own_zone);
-            (is_local && !quorum.counts(replica.node), replica.liveness, view.is_stalled(replica.node), remoteness)
-        };
-        let (mut read_set, mut others) = (SmallVec::<PlannedReplica, 3>::new(), SmallVec::<_, 3>::new());
-        for replica in read.iter().enumerate().map(replica) {
-            if replica.node == this { read_set.push(replica) } else { others.push((order(&replica), replica)) }
+        let client_site = site_of_zone(view.zone(scope.entry));
+        let quorum = quorum_for(&scope, sets, |node| site_of_zone(zone_of(node)), client_site);
+
+        let own_zone = view.zone(this);
+        let own_site = if scope.entry == this { client_site } else { site_of_zone(own_zone) };
+        let is_local_quorum = scope.purpose.level() == ConsistencyLevel::LocalQuorum;
+
+        let mut read_set = SmallVec::<PlannedReplica, 3>::new();
+        let mut peers = SmallVec::<(AskOrder, PlannedReplica), 3>::new();
+        for (rank, &node) in sets.read.iter().enumerate() {
+            let replica = PlannedReplica::new(node, rank, view);
+            if node == this {
+                read_set.push(replica);
+                continue;
+            }
+
+            let zone = zone_of(node);
+            let is_in_other_zone = zone != own_zone;
+            let order = AskOrder {
+                is_outside_local_quorum: is_local_quorum && !quorum.counts(node),
+                liveness: replica.liveness,
+                is_stalled: view.is_stalled(node),
+                is_in_other_site: is_in_other_zone && site_of_zone(zone) != own_site,
+                distance: view.distance(node),
+                is_lagging: view.responsiveness(node) != Responsiveness::Prompt,
+                is_in_other_zone,
+            };
+            peers.push((order, replica));
         }
-        // The sort is stable: equal replicas stay in the table's order, so nodes of one zone forward to the same replica.
-        others.sort_by_key(|(order, _)| *order);
-        others.into_iter().for_each(|(_, replica)| read_set.push(replica));
-        let write_only = other.iter().enumerate().filter(|(_, node)| !read.contains(node)).map(replica).collect();
+
+        // The sort is stable. Equal replicas stay in the order of the preference list, so the nodes of one zone forward
+        // to the same replica.
+        peers.sort_by_key(|(order, _)| *order);
+        for (_, replica) in peers {
+            read_set.push(replica);
+        }
+
+        let mut write_only = SmallVec::new();
+        for (rank, &node) in sets.other.iter().enumerate() {
+            if !sets.read.contains(&node) {
+                write_only.push(PlannedReplica::new(node, rank, view));
+            }
+        }
+
+        let ReplicaSets { epoch, phase, .. } = sets;
         Self { this, epoch, phase, read_set, write_only, quorum, scope, reported: None, moves: 0 }
     }
 
@@ -168,35 +227,41 @@ impl Plan {
         Self { moves: self.moves, ..plan }
     }
 
-    /// Returns the replicas for another node that has planned with different ones.
+    /// Returns this plan's replicas, as a report for another node that has planned with different ones.
     pub(crate) fn replicas(&self) -> MovedReplicas {
-        match &self.reported {
-            None => MovedReplicas {
-                n: Some(self.scope.n),
-                ..MovedReplicas::new(&self.scope.view, self.scope.token, self.epoch)
-            },
-            Some(moved) => MovedReplicas::clone(moved),
+        if let Some(moved) = &self.reported {
+            return MovedReplicas::clone(moved);
         }
+
+        let from_view = MovedReplicas::new(&self.scope.view, self.scope.token, self.epoch);
+        MovedReplicas { n: Some(self.scope.n), ..from_view }
     }
 
-    /// Handles the refusal of an operation. If it reports newer replicas than this plan has, the plan continues with those:
-    /// the votes of replicas that stay remain valid.
+    /// Handles the refusal of an operation. If the refusal reports newer replicas than this plan has, the plan switches
+    /// to those. The votes of replicas that stay remain valid.
     ///
-    /// Returns true if the operation can be repeated, because it was planned for older replicas than this plan has now.
+    /// Returns true if the operation is worth repeating, because it was planned for older replicas than this plan now
+    /// has.
     pub(crate) fn follow(&mut self, moved: &MovedReplicas) -> bool {
         if moved.since > self.epoch && self.moves < MOVES_MAX {
             let mut plan = Self::as_reported(self.scope.clone(), moved);
             plan.quorum.take_over(&self.quorum);
+
+            // A node that receives the partition starts with nothing, so it may have removed a write that it
+            // acknowledged in an earlier move.
             if moved.phase == Phase::Filling {
-                // A receiver begins with nothing, so it may have removed what it acknowledged in an earlier move.
-                plan.write_only.iter().for_each(|receiver| plan.quorum.reopen(receiver.node));
+                for receiver in &plan.write_only {
+                    plan.quorum.reopen(receiver.node);
+                }
             }
+
             *self = Self { moves: self.moves + 1, ..plan };
         }
+
         moved.refused < self.epoch
     }
 
-    /// Returns true if reads ask this node for the key. Only such a replica coordinates writes and judges conditions.
+    /// Returns true if this node is in the read set. Only such a replica coordinates writes and evaluates conditions.
     pub(crate) fn owns(&self) -> bool {
         self.reads_from(self.this)
     }
@@ -205,9 +270,13 @@ impl Plan {
         self.read_set.iter().any(|replica| replica.node == node)
     }
 
-    /// Returns the replicas that take the write: those that reads ask, then the others.
+    /// Returns the replicas that take writes: the read set, then the write-only replicas.
     pub(crate) fn write_set(&self) -> impl Iterator<Item = &PlannedReplica> {
         self.read_set.iter().chain(&self.write_only)
+    }
+
+    pub(crate) fn write_set_nodes(&self) -> NodeList {
+        self.write_set().map(|replica| replica.node).collect()
     }
 
     pub(crate) fn takes_writes(&self, node: NodeId) -> bool {
@@ -231,6 +300,43 @@ impl Plan {
 
     fn is_reachable(&self, replica: &PlannedReplica) -> bool {
         replica.node != self.this && replica.liveness != Liveness::Down
+    }
+}
+
+/// Creates the tally of the votes that a request needs from these replicas.
+fn quorum_for<'a>(
+    scope: &Scope,
+    sets: ReplicaSets<'_>,
+    site_of: impl Fn(NodeId) -> &'a str + Copy,
+    client_site: &str,
+) -> Quorum {
+    // The site of a node that has just joined or left is unknown. It may be any site, so each must have a majority.
+    let mut level = scope.purpose.level();
+    if level == ConsistencyLevel::LocalQuorum && client_site.is_empty() {
+        level = ConsistencyLevel::EachQuorum;
+    }
+
+    let (read_n, other_n) = scope.n.in_phase(sets.phase);
+    let mut quorum = Quorum::new(read_n, level, sets.read, site_of, client_site);
+    if !sets.other.is_empty() {
+        quorum.add_set(other_n, level, sets.other, site_of, client_site);
+    } else if matches!(scope.purpose, Purpose::ReadBothMajorities) {
+        quorum.add_set(read_n, ConsistencyLevel::Quorum, sets.read, site_of, client_site);
+    }
+    quorum
+}
+
+/// Returns the nodes of the first `n` replicas in a reported set.
+fn first_nodes(set: &[ZonedNode], n: ReplicationFactor) -> NodeList {
+    set.iter().take(n.get().into()).map(|replica| replica.node).collect()
+}
+
+/// Returns the zone of a reported replica, or an empty string for any other node.
+fn reported_zone(moved: &MovedReplicas, node: NodeId) -> &str {
+    let mut replicas = moved.read_set.iter().chain(&moved.other_set);
+    match replicas.find(|replica| replica.node == node) {
+        Some(replica) => &replica.zone,
+        None => "",
     }
 }
 

@@ -1,7 +1,12 @@
-//! Vote counting for R and W.
+//! Counts the votes of a read or a write against R or W.
 //!
-//! It follows the put core of Riak KV. Results are added one at a time. After each, the tally tells whether there are
-//! enough votes, whether there can still be enough, and how many there are. It does not know what the votes are about.
+//! A *vote* is a replica's reply to a read, or its acknowledgement of a write. A request adds results to its [`Quorum`]
+//! one at a time. After each, the tally tells whether there are enough votes, whether there can still be enough, and
+//! how many there are. It does not know what the votes are about. The design follows the put core of Riak KV.
+//!
+//! A quorum is a list of requirements, each of the form "so many votes from this set of replicas". Most requests have
+//! one. `each-quorum` has one for each site, and a write to a moving partition has them for both the old and the new
+//! replicas. A set of replicas is a bit mask, in which bit `i` stands for `Quorum::replicas[i]`.
 
 use rondo_ring::topology::Placement;
 use rondo_ring::{NodeId, ReplicationFactor, Topology};
@@ -9,6 +14,9 @@ use smallvec::SmallVec;
 
 use crate::consistency_level::{ConsistencyLevel, LevelUse};
 use crate::sites::site;
+
+/// A set of replicas, with a bit for each in the order of `Quorum::replicas`.
+type ReplicaMask = u32;
 
 /// The state of one replica's vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +38,8 @@ enum Vote {
 struct Fallback {
     node: NodeId,
     replica: NodeId,
-    counts: bool,
+    /// Whether this fallback has cast the replica's vote.
+    has_voted: bool,
 }
 
 /// The state of a tally.
@@ -47,9 +56,14 @@ pub enum Decision {
 /// The votes needed from a set of replicas: from all of them, or from those of one site.
 #[derive(Clone, Copy, Debug)]
 struct RequiredVotes {
-    /// A bit for each replica, in the order of `Quorum::replicas`.
-    of: u32,
+    set: ReplicaMask,
     votes: u8,
+}
+
+impl RequiredVotes {
+    fn majority_of(set: ReplicaMask) -> Self {
+        Self { set, votes: set.count_ones() as u8 / 2 + 1 }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -58,10 +72,10 @@ struct CountedReplica {
     vote: Vote,
 }
 
-/// The tally of R or W for one request over the replicas of its key. Each replica counts at most once, through its own vote
-/// or that of a fallback, and its first result is final.
+/// The tally of R or W for one request over the replicas of its key. Each replica counts at most once, through its own
+/// vote or that of a fallback, and its first result is final.
 ///
-/// While a partition changes hands, a write needs votes from its old and from its new replicas ([`add_set`]). A replica
+/// While a partition moves, a write needs votes from its old and from its new replicas ([`add_set`]). A replica
 /// that stays is in both sets, and its one vote counts in both.
 ///
 /// [`add_set`]: Self::add_set
@@ -69,11 +83,12 @@ struct CountedReplica {
 pub struct Quorum {
     n: u8,
     replicas: SmallVec<CountedReplica, 3>,
-    needs: SmallVec<RequiredVotes, 3>,
-    /// The first set of replicas, as bits. The answer to the client reports its votes.
-    reported: u32,
-    /// The replicas that are in every set, as bits.
-    common: u32,
+    /// The quorum is met when all of these are.
+    requirements: SmallVec<RequiredVotes, 3>,
+    /// The first set of replicas. The response to the client reports the votes from this set.
+    first_set: ReplicaMask,
+    /// The replicas that are in every set.
+    in_all_sets: ReplicaMask,
     /// The votes needed from the first set.
     required: u8,
     /// Fallbacks that were asked. Empty unless a replica is missing in a sloppy quorum.
@@ -81,9 +96,10 @@ pub struct Quorum {
 }
 
 impl Quorum {
-    /// Creates a tally. `replicas` are distinct. A cluster smaller than N has fewer than N replicas. Then `all` means these,
-    /// and `quorum` their majority; a number that is greater is impossible from the start. `site_of` returns a replica's
-    /// site; `own_site` is the site of the client.
+    /// Creates a tally over distinct `replicas`. `site_of` returns a replica's site, and `own_site` is the client's.
+    ///
+    /// A cluster smaller than N has fewer than N replicas. Then `all` means all that exist, and `quorum` their
+    /// majority. An explicit number that is greater is impossible from the start.
     pub fn new<'a>(
         n: ReplicationFactor,
         level: ConsistencyLevel,
@@ -91,51 +107,55 @@ impl Quorum {
         site_of: impl Fn(NodeId) -> &'a str,
         own_site: &str,
     ) -> Self {
-        let (owned, needs) = (SmallVec::new(), SmallVec::new());
         let mut quorum = Self {
             n: n.get(),
-            replicas: owned,
-            needs,
-            reported: 0,
-            common: u32::MAX,
+            replicas: SmallVec::new(),
+            requirements: SmallVec::new(),
+            first_set: 0,
+            in_all_sets: ReplicaMask::MAX,
             required: 0,
             fallbacks: Vec::new(),
         };
+
         quorum.add_set(n, level, replicas, site_of, own_site);
-        quorum.reported = quorum.set_of(|_| true);
-        quorum.required = quorum.needs.iter().map(|need| need.votes).sum();
+        quorum.first_set = quorum.set_of(|_| true);
+        quorum.required = quorum.requirements.iter().map(|requirement| requirement.votes).sum();
         quorum
     }
 
-    /// Creates the tally that a request from a client in this site has in a partition. The status asks it what would succeed.
+    /// Creates the tally that a request from a client in this site would have in a partition. The cluster status uses
+    /// it to find out which requests would succeed.
     pub fn of(
         topology: &Topology,
         placement: &Placement<'_>,
         (usage, level): (LevelUse, ConsistencyLevel),
         own_site: &str,
     ) -> Self {
-        let ((read_n, other_n), site_of) = (placement.n.in_phase(placement.phase), |node| site(topology, node));
+        let (read_n, other_n) = placement.n.in_phase(placement.phase);
+        let site_of = |node| site(topology, node);
+
         let mut quorum = Self::new(read_n, level, placement.read_set(), site_of, own_site);
-        if let (LevelUse::Write, Some(others)) = (usage, placement.other_set()) {
-            quorum.add_set(other_n, level, others, site_of, own_site);
+        if matches!(usage, LevelUse::Write)
+            && let Some(other_set) = placement.other_set()
+        {
+            quorum.add_set(other_n, level, other_set, site_of, own_site);
         }
         quorum
     }
 
-    /// Returns true if the votes of these replicas would be enough.
+    /// Returns true if the votes of the replicas for which `votes` is true would be enough.
     pub fn is_met_by(&self, votes: impl Fn(NodeId) -> bool) -> bool {
         let voters = self.set_of(votes);
-        self.needs.iter().all(|need| (need.of & voters).count_ones() >= need.votes.into())
+        self.requirements.iter().all(|requirement| (requirement.set & voters).count_ones() >= requirement.votes.into())
     }
 
-    /// Returns true if the node is a replica whose vote helps. That of another site does not help a local quorum.
+    /// Returns true if the node is a replica whose vote helps. A vote from another site does not help a local quorum.
     pub fn counts(&self, node: NodeId) -> bool {
         let replica = self.set_of(|replica| replica == node);
-        self.needs.iter().any(|need| need.of & replica != 0)
+        self.requirements.iter().any(|requirement| requirement.set & replica != 0)
     }
 
-    /// Adds a set of replicas whose votes are needed as well. Both sets together have at most 18 replicas. In a resize
-    /// they have different N, and a number that is meant for the larger one counts as all of the smaller one.
+    /// Adds a set of replicas whose votes are needed as well. Both sets together have at most 18 replicas.
     pub fn add_set<'a>(
         &mut self,
         n: ReplicationFactor,
@@ -149,24 +169,35 @@ impl Quorum {
                 self.replicas.push(CountedReplica { node, vote: Vote::Open });
             }
         }
-        let all = self.set_of(|node| replicas.contains(&node));
-        self.common &= all;
+        let set = self.set_of(|node| replicas.contains(&node));
+        self.in_all_sets &= set;
+
         let in_site = |site: &str| self.set_of(|node| replicas.contains(&node) && site_of(node) == site);
-        let majority_of = |of: u32| RequiredVotes { of, votes: of.count_ones() as u8 / 2 + 1 };
-        let counted = |votes| RequiredVotes { of: all, votes };
-        let (most, n) = (n.get(), (replicas.len() as u8).clamp(1, n.get()));
-        match level {
-            ConsistencyLevel::Count(count) => self.needs.push(counted(count.min(most))),
-            ConsistencyLevel::One => self.needs.push(counted(1)),
-            ConsistencyLevel::All => self.needs.push(counted(n)),
-            ConsistencyLevel::LocalQuorum if in_site(own_site) != 0 => {
-                self.needs.push(majority_of(in_site(own_site)));
-            }
-            ConsistencyLevel::Quorum | ConsistencyLevel::LocalQuorum => self.needs.push(counted(n / 2 + 1)),
+        let existing = (replicas.len() as u8).clamp(1, n.get());
+
+        let requirement = match level {
+            // While the bucket's N changes, the two sets have different N. A number that is meant for the larger set
+            // counts as all of the smaller one.
+            ConsistencyLevel::Count(count) => RequiredVotes { set, votes: count.min(n.get()) },
+            ConsistencyLevel::One => RequiredVotes { set, votes: 1 },
+            ConsistencyLevel::All => RequiredVotes { set, votes: existing },
+            ConsistencyLevel::LocalQuorum if in_site(own_site) != 0 => RequiredVotes::majority_of(in_site(own_site)),
+            // A client whose site has no replica gets an ordinary majority.
+            ConsistencyLevel::Quorum | ConsistencyLevel::LocalQuorum => RequiredVotes { set, votes: existing / 2 + 1 },
             ConsistencyLevel::EachQuorum => {
-                let sites: SmallVec<u32, 7> = replicas.iter().map(|&node| in_site(site_of(node))).collect();
-                let first_of_site = |(index, site): &(usize, &u32)| !sites[..*index].contains(site);
-                self.needs.extend(sites.iter().enumerate().filter(first_of_site).map(|(_, &site)| majority_of(site)));
+                let sites: SmallVec<ReplicaMask, 7> = replicas.iter().map(|&node| in_site(site_of(node))).collect();
+                return self.require_majority_of_each(&sites);
+            }
+        };
+        self.requirements.push(requirement);
+    }
+
+    /// Adds one requirement for each distinct site in the list.
+    fn require_majority_of_each(&mut self, sites: &[ReplicaMask]) {
+        for (index, site) in sites.iter().enumerate() {
+            let is_repeated = sites[..index].contains(site);
+            if !is_repeated {
+                self.requirements.push(RequiredVotes::majority_of(*site));
             }
         }
     }
@@ -178,14 +209,19 @@ impl Quorum {
             return;
         }
 
-        self.needs.push(RequiredVotes { of: others, votes: 1 });
+        self.requirements.push(RequiredVotes { set: others, votes: 1 });
         self.required = 2;
     }
 
-    /// Returns the replicas for which the predicate is true, as bits.
-    fn set_of(&self, is_member: impl Fn(NodeId) -> bool) -> u32 {
-        let bits = self.replicas.iter().enumerate().filter(|(_, replica)| is_member(replica.node));
-        bits.fold(0, |bits, (index, _)| bits | 1 << index)
+    /// Returns the replicas for which the predicate is true.
+    fn set_of(&self, is_member: impl Fn(NodeId) -> bool) -> ReplicaMask {
+        let mut set = 0;
+        for (index, replica) in self.replicas.iter().enumerate() {
+            if is_member(replica.node) {
+                set |= 1 << index;
+            }
+        }
+        set
     }
 
     /// Returns N of the bucket.
@@ -200,7 +236,7 @@ impl Quorum {
 
     /// Returns the number of votes cast in the first set of replicas, including those that are not needed.
     pub fn acked(&self) -> u8 {
-        self.count(self.reported, &[Vote::Cast])
+        self.count(self.first_set, &[Vote::Cast])
     }
 
     /// Records that the replica was asked.
@@ -208,54 +244,66 @@ impl Quorum {
         self.change(node, &[Vote::Open], Vote::Asked);
     }
 
-    /// Counts the vote or acknowledgement of a replica, or of a fallback for it. Other nodes and repeated results change
-    /// nothing.
+    /// Counts the vote of a replica, or of a fallback for it. Other nodes and repeated results change nothing.
     pub fn ack(&mut self, node: NodeId) {
-        if self.change(node, &[Vote::Open, Vote::Asked], Vote::Cast) || self.fallbacks.is_empty() {
+        let is_replica_vote = self.change(node, &[Vote::Open, Vote::Asked], Vote::Cast);
+        if is_replica_vote {
             return;
         }
-        if let Some(index) = self.fallbacks.iter().position(|fallback| fallback.node == node) {
-            let replica = self.fallbacks[index].replica;
-            // A repeated result casts no vote, and `counts` keeps its value.
-            let cast = self.change(replica, &[Vote::Open, Vote::Asked, Vote::FallbackAsked], Vote::Cast);
-            self.fallbacks[index].counts |= cast;
+
+        let Some(index) = self.fallbacks.iter().position(|fallback| fallback.node == node) else { return };
+        let replica = self.fallbacks[index].replica;
+        let is_first_vote = self.change(replica, &[Vote::Open, Vote::Asked, Vote::FallbackAsked], Vote::Cast);
+        if is_first_vote {
+            self.fallbacks[index].has_voted = true;
         }
     }
 
-    /// Records that a replica, or a fallback for it, failed, refused or is not trusted.
+    /// Records that a replica, or a fallback for it, has failed, has refused or is not trusted.
     pub fn fail(&mut self, node: NodeId) {
-        let has_fallback = self.fallbacks.iter().any(|fallback| fallback.replica == node);
-        let left = if has_fallback { Vote::FallbackAsked } else { Vote::Failed };
-        self.change(node, &[Vote::Open, Vote::Asked], left);
-        if let Some(index) = self.fallbacks.iter().position(|fallback| fallback.node == node && !fallback.counts) {
+        // If the node is a replica, its fallback may still vote for it.
+        let vote = if self.has_fallback(node) { Vote::FallbackAsked } else { Vote::Failed };
+        self.change(node, &[Vote::Open, Vote::Asked], vote);
+
+        // If the node was the last fallback of a failed replica, that replica's vote is lost.
+        if let Some(index) = self.fallbacks.iter().position(|fallback| fallback.node == node && !fallback.has_voted) {
             let replica = self.fallbacks.swap_remove(index).replica;
-            if !self.fallbacks.iter().any(|fallback| fallback.replica == replica) {
+            if !self.has_fallback(replica) {
                 self.change(replica, &[Vote::FallbackAsked], Vote::Failed);
             }
         }
     }
 
+    fn has_fallback(&self, replica: NodeId) -> bool {
+        self.fallbacks.iter().any(|fallback| fallback.replica == replica)
+    }
+
     /// Records that the fallback `node` is asked in place of `replica`. The replica may still vote itself.
     pub fn add_fallback(&mut self, replica: NodeId, node: NodeId) {
         self.change(replica, &[Vote::Failed], Vote::FallbackAsked);
-        self.fallbacks.push(Fallback { node, replica, counts: false });
+        self.fallbacks.push(Fallback { node, replica, has_voted: false });
     }
 
-    /// Takes over the votes of the replicas that are in both tallies, and the fallbacks for them. A node counts once: one
-    /// that was asked as a fallback does not vote as a replica as well.
+    /// Takes over the votes of the replicas that are in both tallies, and the fallbacks for them. A request calls this
+    /// when its partition has moved.
     pub fn take_over(&mut self, before: &Self) {
         for replica in &mut self.replicas {
-            let known = before.replicas.iter().find(|known| known.node == replica.node);
-            replica.vote = known.map_or(Vote::Open, |known| known.vote);
+            replica.vote = match before.replicas.iter().find(|known| known.node == replica.node) {
+                Some(known) => known.vote,
+                None => Vote::Open,
+            };
         }
-        let stays = |fallback: &&Fallback| self.replicas.iter().any(|replica| replica.node == fallback.replica);
-        self.fallbacks = before.fallbacks.iter().filter(stays).copied().collect();
+
+        let is_replica = |node: NodeId| self.replicas.iter().any(|replica| replica.node == node);
+        self.fallbacks = before.fallbacks.iter().filter(|fallback| is_replica(fallback.replica)).copied().collect();
+
+        // A node counts only once. If it was asked as a fallback and is now a replica, it does not vote as a replica.
         for index in 0..self.fallbacks.len() {
             self.change(self.fallbacks[index].node, &[Vote::Open], Vote::Failed);
         }
     }
 
-    /// Records that the replica must be asked again. A vote that it has cast does not count any more.
+    /// Records that the replica must be asked again. A vote that it has cast no longer counts.
     pub fn reopen(&mut self, replica: NodeId) {
         self.change(replica, &[Vote::Asked, Vote::Cast], Vote::Open);
     }
@@ -267,93 +315,115 @@ impl Quorum {
 
     /// Returns true if the node is a replica before and after the move.
     pub fn is_in_all_sets(&self, node: NodeId) -> bool {
-        self.set_of(|replica| replica == node) & self.common != 0
+        self.set_of(|replica| replica == node) & self.in_all_sets != 0
     }
 
     /// Returns true if the replica was not asked yet, or must be asked again.
     pub fn is_open(&self, replica: NodeId) -> bool {
-        self.replicas.iter().any(|known| known.node == replica && known.vote == Vote::Open)
+        self.has_vote(replica, Vote::Open)
     }
 
     /// Returns true if the replica was asked and has not replied.
     pub fn is_asked(&self, replica: NodeId) -> bool {
-        self.replicas.iter().any(|known| known.node == replica && known.vote == Vote::Asked)
-    }
-
-    /// Clears all votes cast, for a second round.
-    pub fn reset_votes(&mut self) {
-        let cast = self.replicas.iter_mut().filter(|replica| replica.vote == Vote::Cast);
-        cast.for_each(|replica| replica.vote = Vote::Open);
+        self.has_vote(replica, Vote::Asked)
     }
 
     /// Returns true if the replica will not vote and no fallback votes for it.
     pub fn has_failed(&self, replica: NodeId) -> bool {
-        self.replicas.iter().any(|known| known.node == replica && known.vote == Vote::Failed)
+        self.has_vote(replica, Vote::Failed)
+    }
+
+    fn has_vote(&self, node: NodeId, vote: Vote) -> bool {
+        self.replicas.iter().any(|replica| replica.node == node && replica.vote == vote)
+    }
+
+    /// Clears all votes cast, for the second round of a write.
+    pub fn reset_votes(&mut self) {
+        for replica in &mut self.replicas {
+            if replica.vote == Vote::Cast {
+                replica.vote = Vote::Open;
+            }
+        }
     }
 
     /// Returns true if a reply of the replica, or of a fallback for it, is outstanding and would count.
     pub(crate) fn is_pending(&self, replica: NodeId) -> bool {
-        self.count(self.set_of(|node| node == replica), &[Vote::Asked, Vote::FallbackAsked]) > 0
+        self.has_vote(replica, Vote::Asked) || self.has_vote(replica, Vote::FallbackAsked)
     }
 
     /// Returns true if a fallback cast one of the votes.
     pub fn counts_fallbacks(&self) -> bool {
-        self.fallbacks.iter().any(|fallback| fallback.counts)
+        self.fallbacks.iter().any(|fallback| fallback.has_voted)
     }
 
     /// Returns true if the replica has cast its vote, and not a fallback for it.
     pub(crate) fn has_voted_itself(&self, replica: NodeId) -> bool {
-        let is_by_fallback = self.fallbacks.iter().any(|fallback| fallback.counts && fallback.replica == replica);
-        !is_by_fallback && self.replicas.iter().any(|known| known.node == replica && known.vote == Vote::Cast)
+        let is_by_fallback = self.fallbacks.iter().any(|fallback| fallback.has_voted && fallback.replica == replica);
+        !is_by_fallback && self.has_vote(replica, Vote::Cast)
     }
 
     /// Returns the number of votes that replicas cast themselves.
     pub fn acked_by_replicas(&self) -> u8 {
-        self.count(self.reported & self.set_of(|node| self.has_voted_itself(node)), &[Vote::Cast])
+        let voters = self.set_of(|node| self.has_voted_itself(node));
+        self.count(self.first_set & voters, &[Vote::Cast])
     }
 
     /// Changes the replica's vote to `to` if it is one of `from`. Returns true if it was.
     fn change(&mut self, node: NodeId, from: &[Vote], to: Vote) -> bool {
-        let found = self.replicas.iter_mut().find(|replica| replica.node == node && from.contains(&replica.vote));
-        found.map(|replica| replica.vote = to).is_some()
+        for replica in &mut self.replicas {
+            if replica.node == node && from.contains(&replica.vote) {
+                replica.vote = to;
+                return true;
+            }
+        }
+        false
     }
 
     /// Returns the state of the tally.
     pub fn decision(&self) -> Decision {
-        let missing = |votes: &[Vote]| self.needs.iter().any(|need| self.count(need.of, votes) < need.votes);
-        if !missing(&[Vote::Cast]) {
-            Decision::Satisfied
-        } else if missing(&[Vote::Cast, Vote::Asked, Vote::Open, Vote::FallbackAsked]) {
-            Decision::Impossible
-        } else {
-            Decision::Undecided
+        if self.meets_all(&[Vote::Cast]) {
+            return Decision::Satisfied;
         }
+
+        let could_be_met = self.meets_all(&[Vote::Cast, Vote::Asked, Vote::Open, Vote::FallbackAsked]);
+        if could_be_met { Decision::Undecided } else { Decision::Impossible }
     }
 
-    /// Returns true if more replicas must be asked than have voted or were asked, and `node` is one that can be asked.
+    /// Whether every requirement is met if the replicas in these states count as votes.
+    fn meets_all(&self, counted: &[Vote]) -> bool {
+        self.requirements.iter().all(|requirement| self.count(requirement.set, counted) >= requirement.votes)
+    }
+
+    /// Returns true if `node` was not asked yet, and its vote is needed even if all replicas that were asked do vote.
     pub fn wants(&self, node: NodeId) -> bool {
-        self.lacks(node, &[Vote::Cast, Vote::Asked, Vote::FallbackAsked])
+        self.would_help(node, &[Vote::Cast, Vote::Asked, Vote::FallbackAsked])
     }
 
-    /// Returns true if `node` was not asked yet and its vote could help if the replicas that were asked stay silent.
+    /// Returns true if `node` was not asked yet, and its vote could help if the replicas that were asked stay silent.
     pub fn could_use(&self, node: NodeId) -> bool {
-        self.lacks(node, &[Vote::Cast])
+        self.would_help(node, &[Vote::Cast])
     }
 
-    fn lacks(&self, node: NodeId, counted: &[Vote]) -> bool {
-        let Some(index) = self.replicas.iter().position(|replica| replica.node == node && replica.vote == Vote::Open)
-        else {
-            return false;
-        };
-        self.needs.iter().any(|need| need.of & 1 << index != 0 && self.count(need.of, counted) < need.votes)
+    /// Whether `node` was not asked yet, and belongs to a requirement that the replicas in these states do not meet.
+    fn would_help(&self, node: NodeId, counted: &[Vote]) -> bool {
+        let unasked = self.replicas.iter().position(|replica| replica.node == node && replica.vote == Vote::Open);
+        let Some(index) = unasked else { return false };
+
+        self.requirements
+            .iter()
+            .filter(|requirement| has_bit(requirement.set, index))
+            .any(|requirement| self.count(requirement.set, counted) < requirement.votes)
     }
 
-    /// Returns how many replicas of a set have one of these votes.
-    fn count(&self, of: u32, votes: &[Vote]) -> u8 {
-        let counted =
-            |(index, replica): &(usize, &CountedReplica)| of & 1 << index != 0 && votes.contains(&replica.vote);
-        self.replicas.iter().enumerate().filter(counted).count() as u8
+    /// Returns how many replicas of a set are in one of these states.
+    fn count(&self, set: ReplicaMask, votes: &[Vote]) -> u8 {
+        let replicas = self.replicas.iter().enumerate();
+        replicas.filter(|(index, replica)| has_bit(set, *index) && votes.contains(&replica.vote)).count() as u8
     }
+}
+
+fn has_bit(set: ReplicaMask, index: usize) -> bool {
+    set & (1 << index) != 0
 }
 
 #[cfg(test)]

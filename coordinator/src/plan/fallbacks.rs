@@ -1,11 +1,11 @@
-//! The fallbacks of one request, a write or a read.
+//! Chooses the fallbacks of one read or write with a sloppy quorum, and records which replica each of them replaces.
 //!
-//! All nodes ask them in the order of the preference list: nodes of other zones first. Suspect nodes are asked last.
-//! Each fallback replaces one replica of a request. A replica, the coordinating node included, is never a fallback,
-//! because a node counts once.
+//! All nodes ask the fallbacks in the order of the preference list, which has nodes of other zones first. Suspect nodes
+//! are asked last. Each fallback replaces one replica. A replica is never a fallback, even if it is the coordinator,
+//! because a node may count only once.
 //!
-//! A replica gets a fallback of its own region while there is one. A replica whose vote does not count gets none, or a region that
-//! is cut off would use up those of the other.
+//! A replica gets a fallback from its own region while there is one. A replica whose vote does not count, because it is
+//! outside a local quorum, gets none. Otherwise a region that is cut off would use up the other region's fallbacks.
 
 use std::sync::Arc;
 
@@ -15,8 +15,9 @@ use rondo_ring::{Liveness, NodeId, Replication, Token, Topology, View};
 use crate::bucket::QuorumKind;
 use crate::quorum::Quorum;
 
-/// Silence makes a request ask at most this many fallbacks. If all nodes are slow, more would only add to their load.
-pub(crate) const FOR_SILENCE_MAX: usize = 8;
+/// A request asks no further fallbacks for silent replicas once it has asked this many. If all nodes are slow, more
+/// requests would only add to their load.
+pub(crate) const FALLBACKS_FOR_SILENCE_MAX: usize = 8;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fallbacks {
@@ -24,7 +25,7 @@ pub(crate) struct Fallbacks {
     available: Vec<NodeId>,
     /// Fallbacks that were asked, each with the replica that it replaces.
     asked: Vec<(NodeId, NodeId)>,
-    /// Tells the regions. `None` in a strict quorum.
+    /// Used to look up the regions of nodes. `None` in a strict quorum.
     topology: Option<Arc<Topology>>,
 }
 
@@ -34,17 +35,25 @@ impl Fallbacks {
         if kind == QuorumKind::Strict {
             return Self::default();
         }
+
         let mut available: Vec<NodeId> =
             view.fallbacks(token, n).into_iter().filter(|node| view.liveness(*node) != Liveness::Down).collect();
+
         // The sort is stable: the preference list decides among equals.
         available.sort_by_key(|&node| view.liveness(node));
         available.reverse();
+
         Self { available, asked: Vec::new(), topology: Some(view.topology().clone()) }
     }
 
     /// Returns the fallbacks that were not asked yet, the best last.
     pub(crate) fn available(&self) -> &[NodeId] {
         &self.available
+    }
+
+    /// Returns the same fallbacks in the order in which they are asked.
+    pub(crate) fn best_first(&self) -> impl Iterator<Item = NodeId> {
+        self.available.iter().rev().copied()
     }
 
     /// Removes nodes that this request must not ask.
@@ -54,20 +63,34 @@ impl Fallbacks {
 
     /// Assigns the next fallback to a replica. Returns `None` if none is left, or if it would not count.
     pub(crate) fn assign(&mut self, replica: NodeId, quorum: &mut Quorum) -> Option<NodeId> {
-        let topology = self.topology.as_ref().filter(|_| quorum.counts(replica))?;
-        let near = self.available.iter().rposition(|&node| topology.region(node) == topology.region(replica));
-        let fallback = self.available.remove(near.or(self.available.len().checked_sub(1))?);
+        let topology = self.topology.as_ref()?;
+        if !quorum.counts(replica) {
+            return None;
+        }
+
+        let in_same_region = self.available.iter().rposition(|&node| topology.region(node) == topology.region(replica));
+        let fallback = match in_same_region {
+            Some(index) => self.available.remove(index),
+            None => self.available.pop()?,
+        };
+
         self.assign_to(fallback, replica, quorum);
         Some(fallback)
     }
 
-    /// Assigns one more fallback to each of these silent replicas, first to those with the fewest. Returns the new fallbacks,
-    /// each with its replica.
+    /// Assigns one more fallback to each of these silent replicas, starting with those that have the fewest. Returns
+    /// the new fallbacks, each with its replica.
     pub(crate) fn pass_over(&mut self, mut replicas: NodeList, quorum: &mut Quorum) -> Vec<(NodeId, NodeId)> {
         replicas.retain(|replica| quorum.counts(*replica));
         replicas.sort_by_key(|replica| self.asked.iter().filter(|(_, replaced)| replaced == replica).count());
-        replicas.truncate(FOR_SILENCE_MAX.saturating_sub(self.asked.len()));
-        replicas.into_iter().map_while(|replica| Some((self.assign(replica, quorum)?, replica))).collect()
+        replicas.truncate(FALLBACKS_FOR_SILENCE_MAX.saturating_sub(self.asked.len()));
+
+        let mut assigned = Vec::new();
+        for replica in replicas {
+            let Some(fallback) = self.assign(replica, quorum) else { break };
+            assigned.push((fallback, replica));
+        }
+        assigned
     }
 
     /// Assigns this fallback to a replica.

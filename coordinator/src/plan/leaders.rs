@@ -1,13 +1,19 @@
-//! Which replicas are passed over, and so which one leads a register, judges a condition or coordinates a write (C13, C21, C22).
+//! Decides which replica leads a register, evaluates a condition or coordinates a write when some replicas are
+//! unhealthy (C13, C21, C22).
 //!
-//! [`Plan::needs`] is the only rule for that. It prevents this race among three replicas:
+//! Normally that is the first replica in the preference list. If its [`Fitness`] is slow or unable to vote, requests
+//! *pass over* it and go to its *successor*, the next replica. But a node is never passed over if its successor would
+//! need its vote. [`Plan::needs`] is that rule. It prevents this race among three replicas:
 //!
 //! 1. C is dead. A leads, and its disk is slow.
 //! 2. B finds A late, and takes over. It needs the promise of A, so it is no quicker than A.
 //! 3. A gets its next request and takes the lead back. That outvotes the write of B, which begins again.
 //!
-//! All nodes should choose the same replica. Every peer notices for itself that a replica has stalled. But only the replica knows that
-//! its disk is full or slow, so it declines, and its peers arrive at the same successor as its own clients.
+//! All nodes should choose the same replica. Every peer notices for itself that a replica has stalled. But only the
+//! replica knows that its disk is full or slow. So it *steps down*: it declines requests from its peers, which then
+//! arrive at the same successor as its own clients do.
+//!
+//! The functions here that take a `view` can be given a newer one than the plan was made from.
 
 use std::time::Duration;
 
@@ -16,7 +22,7 @@ use rondo_ring::{Liveness, NodeId, View};
 use rondo_simulation::mutant;
 use smallvec::SmallVec;
 
-use super::{Plan, PlannedReplica, Purpose};
+use super::{Plan, Purpose};
 use crate::consistency_level::ConsistencyLevel;
 use crate::fitness::Fitness;
 use crate::quorum::Quorum;
@@ -24,31 +30,36 @@ use crate::quorum::Quorum;
 /// The votes that a node needs to carry out a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Votes {
-    /// A majority, for a leader or a judge. This does not depend on W, or requests with different W would have different judges.
+    /// A majority, for a leader or an evaluator. This must not depend on W, or requests with different W could choose
+    /// different evaluators.
     #[default]
     Majority,
     /// W of the request.
     Requested,
-    /// Those of any nodes, because fallbacks count.
+    /// Votes from any nodes, because fallbacks count.
     Sloppy,
 }
 
 impl Plan {
-    /// Whether a successor of this node would have to wait for its vote (C22). In all of these functions, `view` may be newer than
-    /// the plan.
+    /// Whether a successor of `node` would have to wait for its vote (C22).
     pub(crate) fn needs(&self, node: NodeId, votes: Votes, view: &View) -> bool {
-        if votes == Votes::Sloppy || mutant("passes over needed nodes") {
+        if mutant("passes over needed nodes") {
+            return false;
+        }
+        if votes == Votes::Sloppy {
             return false;
         }
         let quorum = self.quorum_of(votes);
 
-        // A successor gains nothing by waiting for one slow replica instead of another.
+        // The node is not needed if fitter replicas make a quorum. They must be fitter, because a successor gains
+        // nothing by waiting for one slow replica instead of another.
         let fitness = Fitness::of(node, view);
         if quorum.is_met_by(|other| other != node && Fitness::of(other, view).can_replace(fitness)) {
             return false;
         }
 
-        // If even its vote is too little, no successor can compete with it, and waiting would only delay the failure.
+        // If there is no quorum even with its vote, no successor can compete with it, and waiting would only delay the
+        // failure.
         quorum.is_met_by(|other| other == node || Fitness::of(other, view).can_vote())
     }
 
@@ -57,27 +68,33 @@ impl Plan {
         Fitness::of(node, view) != Fitness::Prompt && !self.needs(node, votes, view)
     }
 
-    /// The replicas that may lead or judge, in the order in which they are asked.
+    /// The replicas that may lead a register or evaluate a condition, in the order in which they are asked.
     pub(crate) fn leaders(&self) -> NodeList {
         let view = &self.scope.view;
-        let is_avoided = |node| match node == self.this {
-            true => self.steps_down(view),
-            false => self.passes_over(node, Votes::Majority, view),
-        };
-        let avoided = NodeList::from_iter(self.read_set.iter().map(|it| it.node).filter(|node| is_avoided(*node)));
-        assert!(self.can_spare(&avoided), "C22: the owners that are not passed over have a majority, if any have");
+        let avoided: NodeList =
+            self.read_set.iter().map(|replica| replica.node).filter(|&node| self.avoids_as_leader(node)).collect();
+        assert!(self.can_spare(&avoided), "C22: the replicas that are not passed over have a majority, if any have");
 
         let mut replicas = self.read_set.clone();
         replicas.retain(|replica| replica.liveness != Liveness::Down);
+
+        // `None` sorts first. So the avoided replicas come last, and among them the fittest comes first.
         replicas.sort_by_key(|replica| {
-            (avoided.contains(&replica.node).then(|| Fitness::of(replica.node, view)), replica.rank)
+            let demotion = if avoided.contains(&replica.node) { Some(Fitness::of(replica.node, view)) } else { None };
+            (demotion, replica.rank)
         });
         replicas.iter().map(|replica| replica.node).collect()
     }
 
-    /// The same after a replica has declined to lead. It cannot write, so it does not stand in for a slow replica.
+    fn avoids_as_leader(&self, node: NodeId) -> bool {
+        let view = &self.scope.view;
+        if node == self.this { self.steps_down(view) } else { self.passes_over(node, Votes::Majority, view) }
+    }
+
+    /// The order of the [leaders](Self::leaders) after a replica has declined to lead. That replica cannot write, so it
+    /// must not count as a substitute for a slow replica:
     ///
-    /// 1. The disk of A hangs, and that of B is slow. B does not step down, because a majority needs its vote.
+    /// 1. The disk of A hangs, and the disk of B is slow. B does not step down, because a majority needs its vote.
     /// 2. C has not noticed yet that A stores nothing, so it would pass over B.
     /// 3. A declines. If C took the lead now, B and C would outvote each other.
     pub(crate) fn leaders_after_decline(&self, declined: NodeId) -> NodeList {
@@ -86,46 +103,63 @@ impl Plan {
         let mut leaders = self.leaders();
 
         let is_prompt = |node| node != declined && Fitness::of(node, view) == Fitness::Prompt;
-        if !majority.is_met_by(is_prompt) {
-            let rank =
-                |node: NodeId| self.read_set.iter().find(|replica| replica.node == node).map(|replica| replica.rank);
-
-            // A node that declines the requests of its peers must not lead its own, or it would outvote their leader.
-            let declines = |node: NodeId| node == self.this && self.steps_down(view);
-            leaders.sort_by_key(|node| (!Fitness::of(*node, view).can_vote(), declines(*node), rank(*node)));
+        if majority.is_met_by(is_prompt) {
+            return leaders;
         }
 
+        // The slow replicas are needed, so they keep their places in the preference list.
+        leaders.sort_by_key(|&node| {
+            let cannot_vote = !Fitness::of(node, view).can_vote();
+
+            // A node that declines the requests of its peers must not lead its own, or it would outvote their leader.
+            let declines = node == self.this && self.steps_down(view);
+            (cannot_vote, declines, self.rank_of(node))
+        });
         leaders
     }
 
-    /// Whether a majority is as possible without all of these nodes as it is with them.
+    /// The node's position in the preference list, if it is in the read set.
+    fn rank_of(&self, node: NodeId) -> Option<u8> {
+        self.read_set.iter().find(|replica| replica.node == node).map(|replica| replica.rank)
+    }
+
+    /// Whether a majority can vote without these nodes, or cannot vote even with them.
     fn can_spare(&self, nodes: &[NodeId]) -> bool {
-        if nodes.is_empty() || mutant("passes over needed nodes") {
+        if mutant("passes over needed nodes") {
             return true;
         }
+        if nodes.is_empty() {
+            return true;
+        }
+
         let majority = self.quorum_of(Votes::Majority);
         let can_vote = |node| Fitness::of(node, &self.scope.view).can_vote();
-        majority.is_met_by(|node| can_vote(node) && !nodes.contains(&node)) || !majority.is_met_by(can_vote)
+        let has_majority_without = majority.is_met_by(|node| can_vote(node) && !nodes.contains(&node));
+        has_majority_without || !majority.is_met_by(can_vote)
     }
 
     /// Whether this node leaves the lead and conditions to a later replica.
     pub(crate) fn steps_down(&self, view: &View) -> bool {
-        if !self.passes_over(self.this, Votes::Majority, view) || mutant("leads with a sick disk") {
+        if mutant("leads with a sick disk") {
+            return false;
+        }
+        if !self.passes_over(self.this, Votes::Majority, view) {
             return false;
         }
 
-        // A successor would store the write and then fail it. This node refuses it before anything is written.
+        // If this node is full and the request needs its vote, a successor would store the write and then fail it. It
+        // is better that this node refuses before anything is written.
         if view.is_full(self.this) && !self.others_suffice(view) {
             return false;
         }
 
-        // If all replicas declined, no request could succeed.
-        let Some(own) = self.read_set.iter().find(|replica| replica.node == self.this) else { return false };
-        let fitness = Fitness::of(self.this, view);
-        let is_successor = |replica: &PlannedReplica| replica.rank > own.rank && self.quorum.counts(replica.node);
+        // A node steps down only for a fitter replica later in the list. If all declined, no request could succeed.
+        let Some(own_rank) = self.rank_of(self.this) else { return false };
+        let own_fitness = Fitness::of(self.this, view);
         self.read_set
             .iter()
-            .any(|replica| is_successor(replica) && Fitness::of(replica.node, view).can_replace(fitness))
+            .filter(|replica| replica.rank > own_rank && self.quorum.counts(replica.node))
+            .any(|successor| Fitness::of(successor.node, view).can_replace(own_fitness))
     }
 
     /// Whether the other replicas can meet the quorum of the request without this node, however slowly.
@@ -133,11 +167,15 @@ impl Plan {
         self.quorum_of(Votes::Requested).is_met_by(|node| node != self.this && Fitness::of(node, view).can_vote())
     }
 
-    /// The pace of the slowest vote that a successor of this node would wait for. Zero if it could get no majority.
+    /// The [pace](crate::pace) of the slowest replica in the quickest majority without `node`. A successor of that node
+    /// would have to wait this long. Zero if it could get no majority.
     pub(crate) fn pace_without(&self, node: NodeId, view: &View, pace_of: impl Fn(NodeId) -> Duration) -> Duration {
-        let others = self.write_set().map(|replica| replica.node).filter(|other| *other != node);
-        let voters = others.filter(|other| Fitness::of(*other, view).can_vote());
-        let mut paces: SmallVec<_, 7> = voters.map(|voter| (pace_of(voter), voter)).collect();
+        let mut paces = SmallVec::<(Duration, NodeId), 7>::new();
+        for other in self.write_set() {
+            if other.node != node && Fitness::of(other.node, view).can_vote() {
+                paces.push((pace_of(other.node), other.node));
+            }
+        }
         paces.sort_unstable();
 
         let majority = self.quorum_of(Votes::Majority);
@@ -151,6 +189,8 @@ impl Plan {
         Duration::ZERO
     }
 
+    /// Returns an empty tally for these votes. For a write with a local quorum, a majority is that of the client's
+    /// site.
     fn quorum_of(&self, votes: Votes) -> Quorum {
         let purpose = match (votes, self.scope.purpose) {
             (Votes::Requested | Votes::Sloppy, requested) => requested,
