@@ -1,12 +1,19 @@
-//! A read, from the client's request to the last repair.
+//! The state machine of one read from an eventual bucket, from the client's request to the last repair.
 //!
-//! The nearest replica returns the value, and as many others as R needs return digests (Dynamo, section 4.5; digests are
-//! from Cassandra). A digest counts as a vote only once the state that it stands for has been merged. Replies that
-//! arrive after the answer are used to repair the replicas.
+//! The *driver* in `node/server` starts a [`Read`] for each request, carries out the actions that it returns, and feeds
+//! the results back as events. Each event updates what the read knows of a replica. Then `advance` answers the client,
+//! or asks more replicas (`asking.rs`).
 //!
-//! A replica is late once it takes longer than the 95th percentile of its own reads, or of those of a replica that could
-//! replace it. Then one more replica is asked, within a budget (C9). A replica that is always slow is asked last.
+//! The nearest replica returns the object, and as many others as R needs return digests (Dynamo, section 4.5; digests
+//! are from Cassandra). A digest counts as a vote only once the object that it stands for has been merged, so the read
+//! fetches that object if the digests differ. After the answer, stale replicas are repaired, including those whose
+//! replies arrive later (`repair.rs`).
+//!
+//! A replica is *late* once it takes longer than the 95th percentile of its own reads, or of the reads of a replica
+//! that could replace it. The read then *hedges*: it asks one more replica, if a budget allows that (C9). A replica
+//! that is always slow is asked last.
 
+mod asking;
 mod before_write;
 mod busy;
 mod memory;
@@ -17,13 +24,13 @@ mod settled;
 mod sloppy;
 mod slow;
 
-use replica::{Pending, Replica};
-use rondo_ring::{FirstN, Liveness, NodeId, View};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rondo_ring::{FirstN, NodeId, View};
 use rondo_storage::Key;
 use rondo_storage::versions::CausalContext;
 use smallvec::SmallVec;
-use std::sync::Arc;
-use std::time::Duration;
 
 use crate::answer::{Failure, Outcome, ReadAnswer};
 use crate::bucket::QuorumKind;
@@ -33,9 +40,11 @@ use crate::options::CoordinatorOptions;
 use crate::plan::{Fallbacks, Plan, Purpose};
 use crate::quorum::Decision;
 use crate::timers::Timers;
-use crate::{Action, Actions, Event, Now, StepNumber};
-pub(crate) use before_write::Asks;
-use repair::{Held, MergedReplies};
+use crate::{Action, Actions, Event, Now};
+use asking::FetchMode;
+pub(crate) use before_write::ReplicasToAsk;
+use repair::{Checksum, HeldCopy, MergedReplies};
+use replica::{PendingRequest, ReplicaState};
 pub use settled::SettledRead;
 
 /// A client's read.
@@ -43,18 +52,19 @@ pub use settled::SettledRead;
 pub struct ReadRequest {
     /// The key to read.
     pub key: Key,
-    /// The N with which the bucket began. The topology has it once it was resized.
+    /// The N with which the bucket was created. After a resize, the current N is in the topology.
     pub n: FirstN,
     /// R of the request.
     pub r: ConsistencyLevel,
     /// The nodes that count towards R.
     pub quorum: QuorumKind,
-    /// A context that the answer must cover.
+    /// A context that the answer must cover, because the client has already seen it.
     pub at_least: Option<CausalContext>,
-    /// What is left of that context without the writes that every replica has seen. A replica's reply stands for those, also
-    /// if its row is gone.
+    /// The part of `at_least` that not every replica is known to have seen. Any replica's reply accounts for the rest,
+    /// even if its row has been reaped.
     pub unsettled: Option<Box<CausalContext>>,
-    /// The size of siblings for which the caller has reserved memory (`memory.rs`). `None`: the read holds whatever it finds.
+    /// The size of siblings for which the caller has reserved memory (`memory.rs`). `None` means that there is no
+    /// limit.
     pub siblings_bytes_max: Option<usize>,
     /// The time by which the client is answered.
     pub deadline: Now,
@@ -67,37 +77,31 @@ pub struct Read {
     plan: Plan,
     timers: Timers,
     /// The replicas, nearest first, then the fallbacks that were asked.
-    replicas: SmallVec<Replica, 3>,
+    replicas: SmallVec<ReplicaState, 3>,
     /// Fallbacks that may be asked for their hints. Empty in a strict quorum.
     fallbacks: Fallbacks,
     merged: MergedReplies,
-    /// When the read stops waiting for replicas that are not believed to be up, if only those could still have what the
+    /// When the read stops waiting for replicas that are suspect or down. Set if only they could still have what the
     /// client has seen.
     give_up_at: Option<Now>,
     /// When the busy replicas are asked again, if the read needs them.
     retry_at: Option<Now>,
     /// When a sloppy read next asks other nodes in place of silent ones.
     pass_over_at: Option<Now>,
-    /// The time of the wake-up that was requested last.
+    /// The time of the wake-up that is currently requested, or `Now::MAX` if there is none.
     wakes_at: Now,
     began: Now,
+    /// How long this node's own store took to reply.
     store_took: Option<Duration>,
-    answered: bool,
+    is_answered: bool,
     /// Set if the read is the first step of a write.
-    before_write: Option<Asks>,
+    before_write: Option<ReplicasToAsk>,
     /// Whether the read fails rather than hold a large object (`before_write.rs`).
     is_frugal: bool,
     /// Whether the read has ended because it lacks the memory for the key's siblings (`memory.rs`).
     lacks_memory: bool,
     /// Whether the replicas are told that this node is about to evaluate a condition.
     is_for_condition: bool,
-}
-
-/// Whether to wait for an object that is on its way.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum FetchMode {
-    Wait,
-    Hedge,
 }
 
 impl Read {
@@ -112,11 +116,13 @@ impl Read {
         let n = view.replication(request.key.bucket(), request.n);
         let plan = Plan::new(view, request.key.token(), n, Purpose::Read(request.r));
         let fallbacks = Fallbacks::new(view, request.key.token(), n, request.quorum);
+
         let mut read = Self::new(request, plan, fallbacks, options, now);
         let actions = read.begin(read_p95, now);
         (read, actions)
     }
 
+    /// Creates a read that has asked no replica yet. [`begin`](Self::begin) starts it.
     pub(crate) fn new(
         request: ReadRequest,
         plan: Plan,
@@ -124,12 +130,17 @@ impl Read {
         options: &CoordinatorOptions,
         now: Now,
     ) -> Self {
-        let replicas = plan.read_set.iter().map(|replica| Replica::new(replica.node, replica.liveness, None)).collect();
+        let replicas =
+            plan.read_set.iter().map(|replica| ReplicaState::new(replica.node, replica.liveness, None)).collect();
         let timers = Timers::new(options, plan.reach());
+
+        let has_fallbacks = !fallbacks.available().is_empty();
+        let pass_over_at = if has_fallbacks { Some(now + timers.forward_patience() / 2) } else { None };
+
         Self {
             plan,
             replicas,
-            pass_over_at: (!fallbacks.available().is_empty()).then(|| now + timers.forward_patience() / 2),
+            pass_over_at,
             fallbacks,
             merged: MergedReplies::default(),
             give_up_at: None,
@@ -138,7 +149,7 @@ impl Read {
             timers,
             began: now,
             store_took: None,
-            answered: false,
+            is_answered: false,
             before_write: None,
             is_frugal: false,
             lacks_memory: false,
@@ -147,11 +158,14 @@ impl Read {
         }
     }
 
-    /// Lets the first requests of a read ask for objects instead of digests. While a key is being written, its replicas mostly
-    /// differ, and a digest would only lead to a second round trip. A read takes an object wherever it has asked for a digest.
+    /// Changes the first requests of a read to ask for objects instead of digests. While a key is being written, its
+    /// replicas usually differ, and a digest would only lead to a second round trip. A read accepts an object wherever
+    /// it has asked for a digest.
     pub fn expect_differences(first_actions: &mut Actions) {
         for action in first_actions {
-            if let Action::Send { request: ReplicaRequest::Read { want: want @ Want::Digest, .. }, .. } = action {
+            if let Action::Send { request: ReplicaRequest::Read { want, .. }, .. } = action
+                && *want == Want::Digest
+            {
                 *want = Want::Object;
             }
         }
@@ -160,12 +174,16 @@ impl Read {
     /// Asks the first replicas. See [`start`](Self::start) for `read_p95`.
     pub fn begin(&mut self, read_p95: impl Fn(NodeId) -> Option<Duration>, now: Now) -> Actions {
         tracing::trace!(target: "rondo::step", "ask the owners of {:?}", self.request.key);
-        self.replicas.iter_mut().for_each(|replica| replica.read_p95 = read_p95(replica.node));
+
+        for replica in &mut self.replicas {
+            replica.read_p95 = read_p95(replica.node);
+        }
         if self.before_write.is_some() {
             self.put_fastest_first();
         } else if !slow::is_probe_read(now) {
             slow::move_last(self.plan.this, &mut self.replicas, &self.timers);
         }
+
         let mut actions = Actions::new();
         self.advance(now, FetchMode::Wait, &mut actions);
         self.schedule_wake(&mut actions);
@@ -176,31 +194,27 @@ impl Read {
     pub fn on_event(&mut self, event: Event, now: Now) -> Actions {
         let mut actions = Actions::new();
         let mut mode = FetchMode::Wait;
-        if matches!(event, Event::Wake) {
-            self.wakes_at = Now::MAX;
-        }
+
         match event {
-            Event::Wake if self.answered => {}
-            Event::Wake if now >= self.request.deadline => self.time_out(&mut actions),
-            Event::Wake => {
-                self.forgive_busy(now);
-                self.pass_over_silent(now, &mut actions);
-                self.check_late_replicas(now, &mut actions);
-            }
-            Event::MayHedge(true) if !self.answered => {
+            Event::Wake => self.on_wake(now, &mut actions),
+            Event::MayHedge(true) if !self.is_answered => {
                 mode = FetchMode::Hedge;
                 self.ask_one_more(now, &mut actions);
             }
             Event::MayHedge(_) => {}
+            Event::Reply { from, result } => self.on_reply(from, result, now),
+
+            // Results from this node's store.
             Event::ReadHere(stored) => {
                 self.store_took = Some(now.saturating_sub(self.began));
                 self.on_value(self.plan.this, ReplicaValue::of(stored, Want::Object));
             }
             Event::NotReadHere => self.on_busy(self.plan.this),
-            Event::MergedHere(result) => self.on_done(self.plan.this, result.is_ok()),
-            Event::Reply { from, result } => self.on_reply(from, result, now),
+            Event::MergedHere(Ok(())) => self.on_repaired(self.plan.this),
+            Event::MergedHere(Err(_)) => self.on_failed(self.plan.this),
             Event::Moved(replicas) => self.on_moved(self.plan.this, &replicas, now),
-            // These are events of a write.
+
+            // Only a write gets these events.
             Event::CaughtUp(_)
             | Event::Permission(_)
             | Event::Updated(_)
@@ -208,20 +222,39 @@ impl Read {
             | Event::Hinted(_)
             | Event::OtherN(_) => {}
         }
+
         self.advance(now, mode, &mut actions);
         self.schedule_wake(&mut actions);
         actions
     }
 
-    /// Returns true once the read is answered and no reply or repair is outstanding.
+    /// Returns true once the read is answered and no reply or repair is outstanding. A read that lacks memory is
+    /// finished at once.
     pub fn is_finished(&self) -> bool {
-        self.lacks_memory || self.answered && !self.replicas.iter().any(Replica::is_waiting)
+        if self.lacks_memory {
+            return true;
+        }
+        self.is_answered && !self.replicas.iter().any(ReplicaState::is_waiting)
+    }
+
+    fn on_wake(&mut self, now: Now, actions: &mut Actions) {
+        self.wakes_at = Now::MAX;
+        if self.is_answered {
+            return;
+        }
+        if now >= self.request.deadline {
+            return self.time_out(actions);
+        }
+
+        self.forgive_busy(now);
+        self.pass_over_silent(now, actions);
+        self.check_late_replicas(now, actions);
     }
 
     fn on_reply(&mut self, from: NodeId, result: Result<ReplicaReply, ReplicaError>, now: Now) {
         match result {
             Ok(ReplicaReply::Value(value)) => self.on_value(from, value),
-            Ok(ReplicaReply::Merged | ReplicaReply::MergedConcurrent(_)) => self.on_done(from, true),
+            Ok(ReplicaReply::Merged | ReplicaReply::MergedConcurrent(_)) => self.on_repaired(from),
             Ok(ReplicaReply::Moved(replicas)) => self.on_moved(from, &replicas, now),
             Ok(ReplicaReply::Refused(Refusal::Busy)) => self.on_busy(from),
             Ok(
@@ -232,49 +265,70 @@ impl Read {
                 | ReplicaReply::MayEvaluate(_)
                 | ReplicaReply::Register(_),
             )
-            | Err(_) => self.on_done(from, false),
+            | Err(_) => self.on_failed(from),
         }
     }
 
-    /// Records what a replica holds. Bytes that are not a valid object count as unknown, like damaged ones (C4).
+    /// Returns the node's index in `replicas`, if a request to it is outstanding.
+    fn index_of_awaited(&self, node: NodeId) -> Option<usize> {
+        self.replicas.iter().position(|replica| replica.node == node && replica.is_waiting())
+    }
+
+    /// Records what a replica holds, and merges its object.
     fn on_value(&mut self, from: NodeId, value: ReplicaValue) {
-        let Some(index) = self.replicas.iter().position(|r| r.node == from && r.is_waiting()) else { return };
-        if self.replicas[index].is_outdated && !self.answered {
+        let Some(index) = self.index_of_awaited(from) else { return };
+        if self.replicas[index].is_outdated && !self.is_answered {
             return self.forget_vote(index);
         }
+
+        let pending = self.replicas[index].pending;
         let holds = match value {
-            // The replica was sent what it lacks. If a value were accepted here, it would be sent that forever.
-            _ if self.replicas[index].pending == Pending::Repair => Held::Failed,
-            // The replica was asked for the object. If a digest were accepted here, it would be asked forever.
-            ReplicaValue::Digest(_) if self.replicas[index].pending == Pending::Object => Held::Failed,
-            ReplicaValue::Missing => Held::Nothing,
-            ReplicaValue::Digest(digest) => Held::Digest(digest),
-            ReplicaValue::Object(object) => {
-                self.merged.add(object, from == self.plan.this).map_or(Held::Untrusted(None), Held::Digest)
+            // The replica was sent a repair. If a value were accepted as the reply, it would be repaired for ever.
+            _ if pending == PendingRequest::Repair => HeldCopy::Failed,
+            // The replica was asked for the object. If a digest were accepted as the reply, it would be asked for ever.
+            ReplicaValue::Digest(_) if pending == PendingRequest::Object => HeldCopy::Failed,
+
+            ReplicaValue::Missing => HeldCopy::Nothing,
+            ReplicaValue::Digest(digest) => HeldCopy::Digest(digest),
+            ReplicaValue::Object(envelope) => {
+                let checksum = if from == self.plan.this { Checksum::Verified } else { Checksum::Unverified };
+                match self.merged.add(envelope, checksum) {
+                    Some(digest) => HeldCopy::Digest(digest),
+                    // Bytes that are not a valid object are treated like a damaged copy, which does not vote (C4).
+                    None => HeldCopy::Untrusted(None),
+                }
             }
-            ReplicaValue::Unknown(readable) => {
-                Held::Untrusted(readable.and_then(|bytes| self.merged.add_untrusted(bytes)))
-            }
+            ReplicaValue::Unknown(None) => HeldCopy::Untrusted(None),
+            ReplicaValue::Unknown(Some(envelope)) => HeldCopy::Untrusted(self.merged.add_untrusted(envelope)),
         };
+
         let replica = &mut self.replicas[index];
-        (replica.holds, replica.pending) = (holds, Pending::Nothing);
+        replica.holds = holds;
+        replica.pending = PendingRequest::Nothing;
+
+        // An untrusted copy can be used after all if a trusted replica has the same digest.
         for replica in &self.replicas {
-            if let Held::Digest(digest) = replica.holds {
+            if let HeldCopy::Digest(digest) = replica.holds {
                 self.merged.confirm(digest);
             }
         }
     }
 
-    /// Records the end of a repair, or the failure of any other request.
-    fn on_done(&mut self, from: NodeId, done: bool) {
-        if let Some(replica) = self.replicas.iter_mut().find(|r| r.node == from && r.is_waiting()) {
-            replica.pending = Pending::Nothing;
-            replica.holds = if done { replica.holds } else { Held::Failed };
-        }
+    /// Records that a replica has stored its repair.
+    fn on_repaired(&mut self, from: NodeId) {
+        let Some(index) = self.index_of_awaited(from) else { return };
+        self.replicas[index].pending = PendingRequest::Nothing;
     }
 
-    /// Takes the next step. Answers once R votes (C4) cover what the client has seen, fails as soon as that is
-    /// impossible, and otherwise asks more replicas.
+    /// Records that a read or a repair has failed at a replica.
+    fn on_failed(&mut self, from: NodeId) {
+        let Some(index) = self.index_of_awaited(from) else { return };
+        let replica = &mut self.replicas[index];
+        replica.pending = PendingRequest::Nothing;
+        replica.holds = HeldCopy::Failed;
+    }
+
+    /// Takes the next step after an event: towards the answer, and after the answer towards the repairs.
     fn advance(&mut self, now: Now, mode: FetchMode, actions: &mut Actions) {
         self.check_memory(self.merged.siblings_bytes(), actions);
         if self.lacks_memory {
@@ -283,212 +337,116 @@ impl Read {
         if self.holds_too_much() {
             return self.turn_away(actions);
         }
+
         self.count_votes();
-        if !self.answered {
-            let reached = self.request.at_least.as_ref().is_none_or(|context| self.has_reached(context));
-            match self.plan.quorum.decision() {
-                Decision::Satisfied if reached && self.found_nothing() => {
-                    self.answer(Err(self.plan.quorum.unavailable(Outcome::NotApplied)), actions);
-                }
-                Decision::Satisfied if reached => {
-                    let answer = self.read_answer();
-                    self.answer(Ok(answer), actions);
-                }
-                Decision::Satisfied => self.ask_all(now, actions),
-                Decision::Impossible if self.ask_fallbacks(now, actions) || self.waits_for_busy(now) => {}
-                Decision::Impossible => {
-                    self.answer(Err(self.plan.quorum.unavailable(Outcome::NotApplied)), actions);
-                }
-                Decision::Undecided => {
-                    self.ask_as_needed(now, actions);
-                    self.fetch(now, mode, actions);
-                }
-            }
+        if !self.is_answered {
+            self.answer_or_ask(now, mode, actions);
         }
-        if self.answered && self.before_write.is_none() {
+
+        // The read before a write repairs nothing, because the write carries the merged object to all replicas.
+        if self.is_answered && self.before_write.is_none() {
             self.merged.merge_untrusted();
             self.fetch(now, FetchMode::Wait, actions);
             self.repair(now, actions);
         }
     }
 
+    /// Answers once there are R votes (C4) that cover what the client has seen, and fails as soon as that is
+    /// impossible. Otherwise asks more replicas.
+    fn answer_or_ask(&mut self, now: Now, mode: FetchMode, actions: &mut Actions) {
+        match self.plan.quorum.decision() {
+            Decision::Satisfied if !self.covers_client_context() => self.ask_all(now, actions),
+            Decision::Satisfied if self.has_only_empty_fallbacks() => self.answer_unavailable(actions),
+            Decision::Satisfied => {
+                let answer = self.read_answer();
+                self.answer(Ok(answer), actions);
+            }
+            Decision::Impossible => {
+                let can_continue = self.ask_fallbacks(now, actions) || self.wait_for_busy(now);
+                if !can_continue {
+                    self.answer_unavailable(actions);
+                }
+            }
+            Decision::Undecided => {
+                self.ask_as_needed(now, actions);
+                self.fetch(now, mode, actions);
+            }
+        }
+    }
+
     fn count_votes(&mut self) {
         for replica in &self.replicas {
             match replica.holds {
-                Held::Nothing if replica.is_fallback && self.needs_replica() => {}
+                HeldCopy::Nothing if replica.is_fallback && self.must_wait_for_replicas() => {}
                 holds if self.merged.accounts_for(holds) => self.plan.quorum.ack(replica.node),
-                Held::Untrusted(_) | Held::Failed => self.plan.quorum.fail(replica.node),
-                Held::NoReply | Held::Nothing | Held::Digest(_) => {}
+                HeldCopy::Untrusted(_) | HeldCopy::Failed => self.plan.quorum.fail(replica.node),
+                // A digest counts later, once its object has been fetched.
+                HeldCopy::NoReply | HeldCopy::Nothing | HeldCopy::Digest(_) => {}
             }
         }
-    }
-
-    /// Asks the nearest replicas until enough are asked: the first for the object, the others for digests.
-    fn ask_as_needed(&mut self, now: Now, actions: &mut Actions) {
-        for index in 0..self.replicas.len() {
-            let replica = self.replicas[index];
-            if self.is_spare(&replica) || self.plan.quorum.wants(replica.node) || replica.is_refused_fallback() {
-                self.ask(index, self.next_want(), now, actions);
-            }
-        }
-    }
-
-    /// Asks for permission to hedge if a replica is late and another one can be asked. The same replica counts as late
-    /// again after the failover delay.
-    fn check_late_replicas(&mut self, now: Now, actions: &mut Actions) {
-        let next = now + self.timers.late_after(&self.plan.scope.view);
-        let mut late = None;
-        for replica in self.replicas.iter_mut().filter(|r| r.is_waiting() && now >= r.late_at) {
-            replica.late_at = next;
-            late = late.or(Some(replica.node));
-        }
-        match late {
-            Some(_) if self.before_write == Some(Asks::Fastest) => self.widen(),
-            Some(late) if self.can_hedge() => actions.push(Action::MayHedge { late }),
-            _ => {}
-        }
-    }
-
-    /// Returns true if a replica was not asked yet, or if an object that is known by its digest was not fetched yet.
-    fn can_hedge(&self) -> bool {
-        let unfetched = |r: &Replica| r.pending == Pending::Nothing && self.is_unexplained(r.holds);
-        self.replicas.iter().any(|r| self.plan.quorum.could_use(r.node) || unfetched(r))
-    }
-
-    fn is_unexplained(&self, holds: Held) -> bool {
-        matches!(holds, Held::Digest(_)) && !self.merged.accounts_for(holds)
-    }
-
-    /// Asks one more replica, because those that were asked are slow.
-    fn ask_one_more(&mut self, now: Now, actions: &mut Actions) {
-        if let Some(index) = self.replicas.iter().position(|r| self.plan.quorum.could_use(r.node)) {
-            let want = if self.merged.is_empty() && !self.is_frugal { Want::Object } else { Want::Digest };
-            self.ask(index, want, now, actions);
-        }
-    }
-
-    /// Asks all remaining replicas, because R votes do not cover what the client has seen. In a sloppy quorum it also
-    /// asks the fallbacks, which may keep it for a replica. The read fails once no reply is outstanding, or if only
-    /// replicas that are not believed to be up are outstanding and stay silent.
-    fn ask_all(&mut self, now: Now, actions: &mut Actions) {
-        let fallbacks: SmallVec<NodeId, 4> = self.fallbacks.available().iter().rev().copied().collect();
-        self.fallbacks.exclude(&fallbacks);
-        for node in fallbacks {
-            self.ask_fallback(node, now, actions);
-        }
-        for index in 0..self.replicas.len() {
-            if self.replicas[index].pending == Pending::Unasked {
-                self.ask(index, Want::Object, now, actions);
-            }
-        }
-        self.fetch(now, FetchMode::Hedge, actions);
-        let mut waiting = self.replicas.iter().filter(|r| r.is_waiting()).peekable();
-        let is_pending = waiting.peek().is_some();
-        if waiting.any(|r| r.liveness == Liveness::Up) || self.waits_for_busy(now) {
-            self.give_up_at = None;
-            return;
-        }
-        let give_up_at = *self.give_up_at.get_or_insert(now + self.timers.down_patience());
-        if !is_pending || now >= give_up_at {
-            self.answer(Err(Failure::ContextNotReached), actions);
-        }
-    }
-
-    fn next_want(&self) -> Want {
-        let is_fetching = self.replicas.iter().any(|r| r.pending == Pending::Object);
-        if is_fetching || !self.merged.is_empty() || self.is_frugal { Want::Digest } else { Want::Object }
-    }
-
-    /// Fetches the object behind each digest whose state is not merged yet. While the first object is on its way it
-    /// waits, because that object may be the same.
-    fn fetch(&mut self, now: Now, mode: FetchMode, actions: &mut Actions) {
-        let coming = self.replicas.iter().any(|r| r.pending == Pending::Object && r.holds == Held::NoReply);
-        if coming && !self.answered && mode == FetchMode::Wait {
-            return;
-        }
-        for index in 0..self.replicas.len() {
-            let Replica { holds, pending: waiting, .. } = self.replicas[index];
-            let fetching = |r: &Replica| r.pending == Pending::Object && r.holds == holds;
-            let coming = mode == FetchMode::Wait && self.replicas.iter().any(fetching);
-            if self.is_unexplained(holds) && waiting == Pending::Nothing && !coming {
-                if self.is_frugal {
-                    return self.turn_away(actions);
-                }
-                self.ask(index, Want::Object, now, actions);
-            }
-        }
-    }
-
-    fn ask(&mut self, index: usize, want: Want, now: Now, actions: &mut Actions) {
-        self.plan.quorum.ask(self.replicas[index].node);
-        let late_at = now + self.patience_for(index);
-        let replica = &mut self.replicas[index];
-        let (to, key) = (replica.node, self.request.key.clone());
-        replica.late_at = late_at;
-        if to == self.plan.this {
-            replica.pending = Pending::Object;
-            // A read from a healthy disk may well take longer than the peers' reads from memory.
-            replica.late_at = self.timers.failover_delay(&self.plan.scope.view).map_or(Now::MAX, |delay| now + delay);
-            let action = if replica.is_fallback { Action::ReadHintsHere { key } } else { Action::ReadHere { key } };
-            return actions.push(action);
-        }
-        let want = if replica.is_fallback { Want::Hinted } else { want };
-        replica.pending = match want {
-            Want::Object | Want::Hinted => Pending::Object,
-            Want::Digest => Pending::Digest,
-        };
-        let deadline = match (replica.liveness, self.answered) {
-            (Liveness::Down, _) => self.request.deadline.min(now + self.timers.down_patience()),
-            (_, true) => now + self.timers.background(),
-            (_, false) => self.request.deadline,
-        };
-        actions.push(Action::Send {
-            step: StepNumber::default(),
-            to,
-            request: ReplicaRequest::Read { key, want },
-            deadline,
-        });
-    }
-
-    /// Returns how long to wait for the replica: its own limit, or a shorter one of a replica that could replace it.
-    fn patience_for(&self, index: usize) -> Duration {
-        let spare = self.replicas.iter().filter(|r| self.plan.quorum.could_use(r.node));
-        let patience = |r: &Replica| self.timers.patience(r.read_p95);
-        spare.map(patience).fold(patience(&self.replicas[index]), Duration::min)
     }
 
     fn read_answer(&mut self) -> ReadAnswer {
-        let (acks, n, sloppy) = (self.plan.quorum.acked(), self.plan.quorum.n(), self.plan.quorum.counts_fallbacks());
-        let mut held = self.replicas.iter().map(|r| r.holds).filter(|it| self.merged.accounts_for(*it));
-        let is_unanimous = held.next().is_some_and(|first| held.all(|other| other == first));
-        ReadAnswer { object: self.merged.take_object(), acks, n, sloppy, is_unanimous, store: self.store_took }
+        let mut merged_copies =
+            self.replicas.iter().map(|replica| replica.holds).filter(|holds| self.merged.accounts_for(*holds));
+        let is_unanimous = match merged_copies.next() {
+            Some(first) => merged_copies.all(|other| other == first),
+            None => false,
+        };
+
+        ReadAnswer {
+            object: self.merged.take_object(),
+            acks: self.plan.quorum.acked(),
+            n: self.plan.quorum.n(),
+            sloppy: self.plan.quorum.counts_fallbacks(),
+            is_unanimous,
+            store: self.store_took,
+        }
     }
 
-    /// Answers at the deadline. If there are R votes, only silent replicas could have what the client has seen.
+    /// Answers at the deadline.
     fn time_out(&mut self, actions: &mut Actions) {
+        // With R votes, the read can only have been waiting for silent replicas that may have what the client has seen.
         if self.plan.quorum.decision() == Decision::Satisfied {
             return self.answer(Err(Failure::ContextNotReached), actions);
         }
-        self.answer(Err(self.plan.quorum.timed_out(Outcome::NotApplied)), actions);
+
+        let failure = self.plan.quorum.timed_out(Outcome::NotApplied);
+        self.answer(Err(failure), actions);
     }
 
-    /// Answers the client, exactly once (C6).
+    fn answer_unavailable(&mut self, actions: &mut Actions) {
+        let failure = self.plan.quorum.unavailable(Outcome::NotApplied);
+        self.answer(Err(failure), actions);
+    }
+
+    /// Answers the client, unless it is already answered (C6).
     fn answer(&mut self, result: Result<ReadAnswer, Failure>, actions: &mut Actions) {
-        if !std::mem::replace(&mut self.answered, true) {
-            actions.push(Action::AnswerRead(result));
+        if self.is_answered {
+            return;
         }
+        self.is_answered = true;
+        actions.push(Action::AnswerRead(result));
     }
 
-    /// Requests a wake-up for the next time at which a replica is late or is asked again, or the read gives up. An earlier
-    /// wake-up that was already requested is kept.
+    /// Requests a wake-up for the next time at which a replica is late or is asked again, or the read gives up. An
+    /// earlier wake-up that was already requested is kept.
     fn schedule_wake(&mut self, actions: &mut Actions) {
-        let late = self.replicas.iter().filter(|r| r.is_waiting()).map(|r| r.late_at);
-        let next = late
-            .chain(self.give_up_at)
-            .chain(self.retry_at)
-            .chain(self.pass_over_at)
-            .fold(self.request.deadline, Now::min);
-        if !self.answered && next < self.wakes_at {
+        if self.is_answered {
+            return;
+        }
+
+        let mut next = self.request.deadline;
+        for replica in &self.replicas {
+            if replica.is_waiting() {
+                next = next.min(replica.late_at);
+            }
+        }
+        for timer in [self.give_up_at, self.retry_at, self.pass_over_at].into_iter().flatten() {
+            next = next.min(timer);
+        }
+
+        if next < self.wakes_at {
             self.wakes_at = next;
             actions.push(Action::WakeAt(next));
         }

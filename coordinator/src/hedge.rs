@@ -1,11 +1,13 @@
 //! A budget for reads that ask one replica more than they need.
 //!
-//! Such a hedge hides one slow replica at the price of a little work for another (Dean and Barroso, The Tail at Scale,
-//! CACM 2013). If all replicas are slow, hedges hide nothing and make the replicas slower. The budget limits them.
+//! If a replica is late, a read can send an extra request to another replica. Such a *hedge* hides one slow replica at
+//! the price of a little work for another (Dean and Barroso, The Tail at Scale, CACM 2013). But if all replicas are
+//! slow, hedges hide nothing and make the replicas even slower. So every read earns a little credit, and the server
+//! allows a hedge only if there is enough credit to pay for it (C9).
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The credit that a hedge costs. A read adds one, so five of a hundred reads can hedge.
+/// The credit that a hedge costs. Each read earns one, so five in a hundred reads can hedge.
 const PRICE: u32 = 20;
 /// The maximum credit, which is also the initial credit: ten hedges.
 const CREDIT_MAX: u32 = 10 * PRICE;
@@ -23,9 +25,10 @@ impl Default for HedgeBudget {
 impl HedgeBudget {
     /// Adds the credit of one read.
     pub fn earn(&self) {
-        let more = |credit| (credit < CREDIT_MAX).then_some(credit + 1);
+        let add_one = |credit| if credit < CREDIT_MAX { Some(credit + 1) } else { None };
+
         // An error means that the credit is at its maximum.
-        let _ = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, more);
+        let _ = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, add_one);
     }
 
     /// Takes the credit of one hedge. Returns false if there is too little.

@@ -1,15 +1,18 @@
-//! The read that is the first step of a write. It repairs no replica, because the write takes the merged object to all of them.
+//! The special rules of a read that is the first step of a write.
 //!
-//! Any quorum tells the write what it needs, so most such reads ask only the fastest replicas. But no slow replica may delay a write.
-//! So once one is late, all others are asked, and the budget of C9 does not hold that back.
+//! Such a read repairs no replica, because the write carries the merged object to all of them.
 //!
-//! A batch has hundreds of extra lines in progress, which must not each hold a large old value. Their reads are *frugal*: they take
-//! only digests from other replicas, and fail as busy if this node's object is large or is not the one that those stand for.
+//! Any quorum tells the write what it needs, so most such reads ask only the fastest replicas. But no slow replica may
+//! delay a write. So once one is late, all others are asked, regardless of the budget for hedges (C9).
+//!
+//! A batch can have hundreds of writes in progress, its *extra lines*, which must not each hold a large old value in
+//! memory. So their reads are *frugal*: they take only digests from other replicas, and fail as busy if this node's
+//! object is large or does not match those digests. The batch then repeats the write as an ordinary request.
 
 use rondo_simulation::reached;
 use rondo_storage::Key;
 
-use super::{MergedReplies, Read, Replica};
+use super::{MergedReplies, Read, ReplicaState};
 use crate::Actions;
 use crate::answer::Failure;
 
@@ -18,7 +21,7 @@ const FRUGAL_BYTES_MAX: usize = 16 << 10;
 
 /// Which replicas the read before a write asks at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Asks {
+pub(crate) enum ReplicasToAsk {
     /// As many as the quorum needs, and those whose speed is not known yet.
     Fastest,
     /// All whose votes could count.
@@ -27,7 +30,7 @@ pub(crate) enum Asks {
 
 impl Read {
     /// Makes this the first step of a write.
-    pub(crate) fn before_write(self, asks: Asks) -> Self {
+    pub(crate) fn before_write(self, asks: ReplicasToAsk) -> Self {
         Self { before_write: Some(asks), ..self }
     }
 
@@ -41,15 +44,16 @@ impl Read {
         self.is_for_condition
     }
 
-    pub(crate) fn frugal_if(self, is_frugal: bool) -> Self {
-        Self { is_frugal, ..self }
+    /// Makes the read fail as busy rather than hold a large object.
+    pub(crate) fn frugal(self) -> Self {
+        Self { is_frugal: true, ..self }
     }
 
     pub(super) fn holds_too_much(&self) -> bool {
         self.is_frugal && self.merged.bytes() > FRUGAL_BYTES_MAX
     }
 
-    /// Ends a frugal read. It lets go of its objects now, because replies may be outstanding for long.
+    /// Ends a frugal read. It frees its objects now, because replies may stay outstanding for a long time.
     pub(super) fn turn_away(&mut self, actions: &mut Actions) {
         self.merged = MergedReplies::default();
         self.answer(Err(Failure::Busy), actions);
@@ -60,29 +64,35 @@ impl Read {
         &self.request.key
     }
 
-    /// Sorts the replicas by their speed. Of equally fast ones, a node prefers the next after its own id, whatever the key is. So
-    /// its reads share batches, and each node gets those of another one.
+    /// Sorts the replicas by their speed, with this node first.
     pub(super) fn put_fastest_first(&mut self) {
-        let (this, timers) = (self.plan.this, &self.timers);
-        let order = |r: &Replica| (r.liveness, timers.patience(r.read_p95), r.node.0.wrapping_sub(this.0));
-        self.replicas.sort_by_key(|replica| (replica.node != this, order(replica)));
+        let this = self.plan.this;
+        self.replicas.sort_by_key(|replica| {
+            let latency = self.timers.patience(replica.read_p95);
+
+            // Of equally fast replicas, a node prefers the one whose id follows its own, whatever the key is. So its
+            // reads share batches, and different nodes prefer different peers.
+            let id_distance = replica.node.0.wrapping_sub(this.0);
+            (replica.node != this, replica.liveness, latency, id_distance)
+        });
     }
 
-    /// Whether the replica is asked even if the quorum can do without it. One that was never asked would never turn out to be fast.
-    pub(super) fn is_spare(&self, replica: &Replica) -> bool {
+    /// Whether the replica is asked even if the quorum can do without it.
+    pub(super) fn is_spare(&self, replica: &ReplicaState) -> bool {
         let is_wanted = match self.before_write {
             None => false,
-            Some(Asks::Fastest) => replica.read_p95.is_none(),
-            Some(Asks::All) => true,
+            // A replica whose speed is unknown has to be asked, or it could never turn out to be fast.
+            Some(ReplicasToAsk::Fastest) => replica.read_p95.is_none(),
+            Some(ReplicasToAsk::All) => true,
         };
         is_wanted && self.plan.quorum.could_use(replica.node)
     }
 
-    /// Turns to all replicas, because one is late.
+    /// Switches to asking all replicas, because one is late. The requests are sent when the read next advances.
     pub(super) fn widen(&mut self) {
         if self.replicas.iter().any(|replica| self.plan.quorum.could_use(replica.node)) {
             reached("hedges before a write");
         }
-        self.before_write = Some(Asks::All);
+        self.before_write = Some(ReplicasToAsk::All);
     }
 }

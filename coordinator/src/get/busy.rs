@@ -1,7 +1,7 @@
-//! Reads that need a replica whose disk was too slow.
+//! Retries a read at replicas that have refused it as busy, because their disk was too slow.
 //!
-//! Such a replica refuses early, so that another one can be asked. If the others are not enough, the read asks it again
-//! after a pause, until the deadline. By then the data is often in its page cache.
+//! Such a replica refuses early, so that another one can be asked. If the other replicas are not enough, the read asks
+//! the busy one again after a pause, until the deadline. By then the data is often in its page cache.
 
 use rondo_ring::NodeId;
 
@@ -10,29 +10,46 @@ use crate::Now;
 use crate::quorum::Decision;
 
 impl Read {
-    /// Records the refusal of a replica that may be able to answer later.
+    /// Records the refusal of a replica that may be able to answer later. A fallback is not asked again.
     pub(super) fn on_busy(&mut self, from: NodeId) {
-        if let Some(replica) = self.replicas.iter_mut().find(|r| r.node == from && r.is_waiting()) {
+        if let Some(index) = self.index_of_awaited(from) {
+            let replica = &mut self.replicas[index];
             replica.is_busy = !replica.is_fallback;
         }
-        self.on_done(from, false);
+        self.on_failed(from);
     }
 
-    /// Returns true if a read that would fail waits instead, because the busy replicas can still save it.
-    pub(super) fn waits_for_busy(&mut self, now: Now) -> bool {
-        let mut hoped = self.plan.quorum.clone();
-        let busy = self.replicas.iter().filter(|r| r.is_busy).inspect(|r| hoped.forgive(r.node)).count();
-        let at = self.retry_at.unwrap_or(now + self.timers.retry_pause());
-        let waits = busy > 0 && hoped.decision() != Decision::Impossible && at < self.request.deadline;
-        self.retry_at = waits.then_some(at);
-        waits
+    /// Called when the read would otherwise fail. Schedules a retry and returns true if the busy replicas can still
+    /// complete the quorum before the deadline.
+    pub(super) fn wait_for_busy(&mut self, now: Now) -> bool {
+        let mut quorum_after_retry = self.plan.quorum.clone();
+        let mut has_busy_replica = false;
+        for replica in &self.replicas {
+            if replica.is_busy {
+                quorum_after_retry.forgive(replica.node);
+                has_busy_replica = true;
+            }
+        }
+
+        let retry_at = self.retry_at.unwrap_or(now + self.timers.retry_pause());
+        let can_succeed = has_busy_replica && quorum_after_retry.decision() != Decision::Impossible;
+        if !can_succeed || retry_at >= self.request.deadline {
+            self.retry_at = None;
+            return false;
+        }
+
+        self.retry_at = Some(retry_at);
+        true
     }
 
-    /// Once the pause is over, treats the busy replicas as if they were never asked.
+    /// Once the pause is over, treats the busy replicas as if they had never been asked.
     pub(super) fn forgive_busy(&mut self, now: Now) {
-        if self.retry_at.take_if(|at| now >= *at).is_none() {
+        let is_due = self.retry_at.is_some_and(|retry_at| now >= retry_at);
+        if !is_due {
             return;
         }
+        self.retry_at = None;
+
         for index in 0..self.replicas.len() {
             if self.replicas[index].is_busy {
                 self.plan.quorum.forgive(self.replicas[index].node);

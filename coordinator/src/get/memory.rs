@@ -1,16 +1,16 @@
-//! Reads that meet larger siblings than their caller has reserved memory for.
+//! Ends a read that finds larger siblings than its caller has reserved memory for.
 //!
-//! A node often learns the size of a key only from the first reply. If many reads kept such a reply while they waited for memory
-//! or for a vote, they would take any amount. So the read drops it and ends at once. Its caller waits for the memory, and reads
-//! again. That read also makes the repairs.
+//! A node often learns the size of a key only from the first reply. If many reads kept such a reply while they waited
+//! for memory or for a vote, their memory use would have no limit. So the read drops the reply and fails at once with
+//! [`Failure::NeedsMemory`]. Its caller waits for the memory, and starts a new read, which also makes the repairs.
 
 use super::{MergedReplies, Read};
 use crate::Actions;
 use crate::answer::Failure;
 
 impl Read {
-    /// Tells the read what other requests have found. A read that waits for busy replicas then need not fetch the siblings itself,
-    /// only to drop them.
+    /// Tells the read how large other requests have found the key's siblings to be. A read that is waiting for busy
+    /// replicas can then end now, instead of fetching the siblings only to drop them.
     pub fn notice_siblings(&mut self, bytes: Option<usize>) -> Actions {
         let mut actions = Actions::new();
         self.check_memory(bytes, &mut actions);
@@ -19,8 +19,9 @@ impl Read {
 
     /// Ends the read if it may not hold siblings of this size.
     pub(super) fn check_memory(&mut self, bytes: Option<usize>, actions: &mut Actions) {
-        let (Some(bytes), Some(bytes_max)) = (bytes, self.request.siblings_bytes_max) else { return };
-        if self.answered || bytes <= bytes_max {
+        let Some(bytes) = bytes else { return };
+        let Some(bytes_max) = self.request.siblings_bytes_max else { return };
+        if self.is_answered || bytes <= bytes_max {
             return;
         }
 

@@ -1,75 +1,99 @@
-//! Reads whose partition changes hands meanwhile.
+//! Lets a read continue when its partition moves to other replicas while it runs (C15).
 //!
-//! A replica that has given up the partition refuses the read, and names the present replicas. The read goes on with those
-//! (C15). What was merged stays merged, and votes of replicas that stay remain valid. But no vote outlasts a resize: the
-//! replicas that stay copy from the others then, and what they said before may lack a write.
+//! A replica that has given up the partition refuses the read, and names the current replicas. The read continues with
+//! those. What was merged stays merged, and the votes of replicas that stay remain valid.
+//!
+//! A *resize*, which changes the bucket's N, is an exception. The replicas that stay copy data from the others during a
+//! resize, so their earlier replies may lack a write. All votes are then discarded.
 
 use rondo_ring::view::NodeList;
 use rondo_ring::{Epoch, NodeId};
 
-use super::repair::Held;
-use super::{Pending, Read, Replica};
+use super::{HeldCopy, PendingRequest, Read, ReplicaState};
 use crate::Now;
 use crate::message::MovedReplicas;
 
 impl Read {
-    /// Returns the epoch that the driver sends with every operation of this read. It changes when the read continues with
-    /// other replicas.
+    /// Returns the epoch that the driver sends with every operation of this read. It changes when the read continues
+    /// with other replicas.
     pub fn planned(&self) -> Epoch {
         self.plan.epoch
     }
 
-    /// Handles a replica's refusal. After the answer it is one repair less: the partition's new replicas copy the data.
+    /// Handles a replica that has refused a request because the partition has other replicas.
     pub(super) fn on_moved(&mut self, from: NodeId, replicas: &MovedReplicas, now: Now) {
-        let n_before = self.plan.quorum.n();
-        if self.answered || now >= self.request.deadline || !self.plan.follow(replicas) {
-            return self.on_done(from, false);
+        // After the answer, only a repair is lost. The partition's new replicas copy the data anyway.
+        if self.is_answered || now >= self.request.deadline {
+            return self.on_failed(from);
         }
-        let plan = &self.plan;
-        self.fallbacks.exclude(&plan.read_set.iter().map(|planned| planned.node).collect::<NodeList>());
-        self.replicas.retain(|replica| replica.is_fallback || plan.reads_from(replica.node));
-        for planned in &plan.read_set {
-            if !self.replicas.iter().any(|replica| replica.node == planned.node) {
-                self.replicas.push(Replica::new(planned.node, planned.liveness, None));
-            }
+
+        let old_n = self.plan.quorum.n();
+        let can_repeat = self.plan.follow(replicas);
+        if !can_repeat {
+            return self.on_failed(from);
         }
+
+        self.adopt_planned_replicas();
         self.ask_again(from);
-        if self.plan.quorum.n() != n_before {
+        if self.plan.quorum.n() != old_n {
             self.forget_votes();
         }
     }
 
-    /// Asks all replicas anew. One whose reply is outstanding is asked when that has come.
-    fn forget_votes(&mut self) {
-        for index in 0..self.replicas.len() {
-            match &mut self.replicas[index] {
-                replica if replica.is_fallback || replica.holds == Held::Failed => {}
-                replica if replica.is_waiting() => {
-                    (replica.is_outdated, replica.holds) = (true, Held::NoReply);
-                    self.plan.quorum.reopen(replica.node);
-                    self.plan.quorum.ask(replica.node);
-                }
-                _ => self.forget_vote(index),
+    /// Drops the replicas that the plan no longer has, and adds its new ones.
+    fn adopt_planned_replicas(&mut self) {
+        let plan = &self.plan;
+        let planned_nodes: NodeList = plan.read_set.iter().map(|planned| planned.node).collect();
+        self.fallbacks.exclude(&planned_nodes);
+
+        self.replicas.retain(|replica| replica.is_fallback || plan.reads_from(replica.node));
+        for planned in &plan.read_set {
+            if !self.replicas.iter().any(|replica| replica.node == planned.node) {
+                self.replicas.push(ReplicaState::new(planned.node, planned.liveness, None));
             }
         }
     }
 
+    /// Discards the votes of all replicas, so that they are asked again.
+    fn forget_votes(&mut self) {
+        for index in 0..self.replicas.len() {
+            let replica = &mut self.replicas[index];
+            if replica.is_fallback || replica.holds == HeldCopy::Failed {
+                continue;
+            }
+
+            if replica.is_waiting() {
+                // A replica has one request at a time, so it is asked again only when its outdated reply has arrived.
+                replica.is_outdated = true;
+                replica.holds = HeldCopy::NoReply;
+                self.plan.quorum.reopen(replica.node);
+                self.plan.quorum.ask(replica.node);
+            } else {
+                self.forget_vote(index);
+            }
+        }
+    }
+
+    /// Treats the replica with this index as if it had never been asked.
     pub(super) fn forget_vote(&mut self, index: usize) {
-        let Replica { node, liveness, read_p95, .. } = self.replicas[index];
-        self.replicas[index] = Replica::new(node, liveness, read_p95);
+        let ReplicaState { node, liveness, read_p95, .. } = self.replicas[index];
+        self.replicas[index] = ReplicaState::new(node, liveness, read_p95);
         self.plan.quorum.reopen(node);
     }
 
-    /// Prepares a replica that refused for the next request. If it has sent its digest, only the object is missing.
+    /// Prepares a replica that has refused, so that the read repeats its request.
     fn ask_again(&mut self, node: NodeId) {
-        let asked = self.replicas.iter_mut().find(|replica| replica.node == node && replica.is_waiting());
-        match asked {
-            Some(replica) if replica.holds == Held::NoReply => {
-                (replica.pending, replica.is_outdated) = (Pending::Unasked, false);
-                self.plan.quorum.reopen(node);
-            }
-            Some(replica) => replica.pending = Pending::Nothing,
-            None => {}
+        let Some(index) = self.index_of_awaited(node) else { return };
+        let replica = &mut self.replicas[index];
+
+        // The replica has already sent its digest, so only the object has to be fetched again.
+        if replica.holds != HeldCopy::NoReply {
+            replica.pending = PendingRequest::Nothing;
+            return;
         }
+
+        replica.pending = PendingRequest::Unasked;
+        replica.is_outdated = false;
+        self.plan.quorum.reopen(node);
     }
 }

@@ -1,4 +1,11 @@
-//! The merge of all replies to a read, and what each replica lacks.
+//! Merges the replies to a read, and repairs the replicas that are stale (C7).
+//!
+//! [`MergedReplies`] merges every object that the replicas return, and remembers the digests of the copies that it
+//! includes. The digests show whether a replica's vote can count, and whether the replica differs from the merged
+//! object. After the client is answered, each replica that differs is sent the merged object.
+//!
+//! A replica can report its copy as *untrusted*, for example after damage. Such a copy is no vote. It is set aside, and
+//! is merged only if a trusted replica has the same digest, or after the answer.
 
 use bytes::Bytes;
 use rondo_storage::engine::Durability;
@@ -6,13 +13,13 @@ use rondo_storage::store::LARGE_ROW_BYTES;
 use rondo_storage::versions::{CausalContext, Object, counted_siblings_bytes};
 use smallvec::SmallVec;
 
-use super::{Pending, Read};
+use super::{PendingRequest, Read};
 use crate::message::ReplicaRequest;
 use crate::{Action, Actions, Now, StepNumber};
 
 /// What one replica is known to hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Held {
+pub(crate) enum HeldCopy {
     /// The replica has not replied.
     NoReply,
     /// The replica holds nothing.
@@ -25,42 +32,65 @@ pub(crate) enum Held {
     Failed,
 }
 
-/// The merge of all replies, and the digests of the states that it includes.
+/// Whether the checksum of an envelope still has to be checked.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Checksum {
+    /// This node's store has just checked it.
+    Verified,
+    Unverified,
+}
+
+/// The merge of all replies, and the digests of the copies that it includes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MergedReplies {
-    /// The merge as an envelope, and the digest of that. `None` until an object was found.
+    /// The merged object as an envelope, and its digest. `None` until an object was found.
     envelope: Option<(Bytes, u64)>,
-    /// The same, decoded. `None` again once the answer has taken it.
+    /// The merged object, decoded. `None` again once the answer has taken it.
     object: Option<Box<Object>>,
+    /// The digests of all copies that were merged, and of the results of those merges.
     included: SmallVec<u64, 4>,
-    /// Objects that their replicas do not trust, by digest. An answer includes one only if a vote names the same state.
+    /// Objects that their replicas do not trust, by digest. An answer includes one only if a vote has the same
+    /// digest.
     untrusted: Vec<(u64, Bytes)>,
 }
 
 impl MergedReplies {
-    /// Merges an envelope and returns its digest, or `None` if the bytes are not a valid object. Costs one decoding,
-    /// and one encoding if there already is an object. A state that is already included costs nothing. `is_verified`: this
-    /// node's store has just checked the envelope.
-    pub(crate) fn add(&mut self, envelope: Bytes, is_verified: bool) -> Option<u64> {
+    /// Merges an envelope and returns its digest, or `None` if the bytes are not a valid object. This costs one
+    /// decoding, and one encoding if there already is an object. A copy that is already included costs nothing.
+    pub(crate) fn add(&mut self, envelope: Bytes, checksum: Checksum) -> Option<u64> {
         let digest = Object::digest(&envelope)?;
         if self.includes(digest) {
             return Some(digest);
         }
-        let object = if is_verified { Object::decode_verified(&envelope) } else { Object::decode(&envelope) }.ok()?;
+
+        let object = match checksum {
+            Checksum::Verified => Object::decode_verified(&envelope).ok()?,
+            Checksum::Unverified => Object::decode(&envelope).ok()?,
+        };
         self.included.push(digest);
+
         if self.envelope.is_none() {
-            (self.object, self.envelope) = (Some(Box::new(object)), Some((envelope, digest)));
-            return Some(digest);
+            self.object = Some(Box::new(object));
+            self.envelope = Some((envelope, digest));
+        } else {
+            self.merge(object);
         }
-        let mut held = self.take_object();
-        held.merge(object);
-        let merged = held.encode();
-        let merged_digest = Object::digest(&merged).expect("an encoded object is a valid envelope");
-        if !self.includes(merged_digest) {
-            self.included.push(merged_digest);
-        }
-        (self.object, self.envelope) = (Some(held), Some((merged, merged_digest)));
         Some(digest)
+    }
+
+    /// Merges a further object into the earlier ones, and encodes the result.
+    fn merge(&mut self, object: Object) {
+        let mut merged = self.take_object();
+        merged.merge(object);
+
+        let envelope = merged.encode();
+        let digest = Object::digest(&envelope).expect("an encoded object is a valid envelope");
+        if !self.includes(digest) {
+            self.included.push(digest);
+        }
+
+        self.object = Some(merged);
+        self.envelope = Some((envelope, digest));
     }
 
     /// Keeps an object that its replica does not trust, and returns its digest.
@@ -70,106 +100,132 @@ impl MergedReplies {
         Some(digest)
     }
 
-    /// Merges the object with this digest if it was set aside. A vote names the same state, so it need not be fetched.
+    /// Merges the object with this digest if it was set aside. A trusted replica has the same copy, so it need not be
+    /// fetched.
     pub(crate) fn confirm(&mut self, digest: u64) {
         if let Some(index) = self.untrusted.iter().position(|(aside, _)| *aside == digest) {
-            self.add(self.untrusted[index].1.clone(), false);
+            self.add(self.untrusted[index].1.clone(), Checksum::Unverified);
         }
     }
 
-    /// Merges all objects that were set aside, for the repair after the answer. An untrusted copy may be the last one
-    /// of a write.
+    /// Merges all objects that were set aside, for the repair after the answer. An untrusted copy may be the last
+    /// copy of a write.
     pub(crate) fn merge_untrusted(&mut self) {
         for (_, envelope) in std::mem::take(&mut self.untrusted) {
-            self.add(envelope, false);
+            self.add(envelope, Checksum::Unverified);
         }
     }
 
-    /// Returns true if the state with this digest is included.
+    /// Returns true if the copy with this digest is included.
     pub(crate) fn includes(&self, digest: u64) -> bool {
         self.included.contains(&digest)
     }
 
-    /// Returns true if a replica in this state has all of the merge.
-    pub(crate) fn is_held_by(&self, holds: Held) -> bool {
-        self.envelope.as_ref().is_some_and(|(_, digest)| holds == Held::Digest(*digest))
+    /// Returns true if a replica with this copy has exactly the merged object.
+    pub(crate) fn is_held_by(&self, holds: HeldCopy) -> bool {
+        self.envelope.as_ref().is_some_and(|(_, digest)| holds == HeldCopy::Digest(*digest))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.envelope.is_none()
     }
 
-    /// The size of the merge and of the objects that were set aside.
+    /// The envelopes that are held in memory: the merged one, and those that were set aside.
+    fn envelopes(&self) -> impl Iterator<Item = &Bytes> {
+        let merged = self.envelope.iter().map(|(envelope, _)| envelope);
+        let set_aside = self.untrusted.iter().map(|(_, envelope)| envelope);
+        merged.chain(set_aside)
+    }
+
+    /// The total size of the envelopes that are held.
     pub(crate) fn bytes(&self) -> usize {
-        let aside = self.untrusted.iter().map(|(_, envelope)| envelope);
-        self.envelope.iter().map(|(envelope, _)| envelope).chain(aside).map(Bytes::len).sum()
+        self.envelopes().map(Bytes::len).sum()
     }
 
     /// The size of the largest siblings that are held, if they count in the memory budget.
     pub(crate) fn siblings_bytes(&self) -> Option<usize> {
-        let aside = self.untrusted.iter().map(|(_, envelope)| envelope);
-        let envelopes = self.envelope.iter().map(|(envelope, _)| envelope).chain(aside);
-        envelopes.filter_map(|envelope| counted_siblings_bytes(envelope)).max()
+        self.envelopes().filter_map(|envelope| counted_siblings_bytes(envelope)).max()
     }
 
-    /// Returns the merge. The answer takes it without a copy, and a late reply, which is rare, has it decoded again.
+    /// Returns the merged object. The answer takes it without a copy. If a later reply differs, which is rare, the
+    /// object is decoded from the envelope again.
     pub(crate) fn take_object(&mut self) -> Box<Object> {
-        let decoded =
-            |(envelope, _): &(Bytes, u64)| Object::decode_verified(envelope).expect("it was decoded or encoded here");
-        self.object.take().unwrap_or_else(|| Box::new(self.envelope.as_ref().map(decoded).unwrap_or_default()))
-    }
+        if let Some(object) = self.object.take() {
+            return object;
+        }
 
-    /// Only before the answer.
-    pub(crate) fn covers(&self, context: &CausalContext) -> bool {
-        self.object.as_ref().map_or(context.is_empty(), |object| object.context.covers(context))
-    }
-
-    /// Returns true if the replica's state is included, so that its vote can count.
-    pub(crate) fn accounts_for(&self, holds: Held) -> bool {
-        match holds {
-            Held::Nothing => true,
-            Held::Digest(digest) => self.includes(digest),
-            Held::NoReply | Held::Untrusted(_) | Held::Failed => false,
+        match &self.envelope {
+            Some((envelope, _)) => Box::new(Object::decode_verified(envelope).expect("it was decoded or encoded here")),
+            None => Box::default(),
         }
     }
 
-    /// Returns the merged envelope and its digest if the replica's state differs from it. A large row is left to
-    /// anti-entropy: it would fill the queue that the writes of clients need.
-    pub(crate) fn repair_for(&self, holds: Held) -> Option<(Bytes, u64)> {
-        let (envelope, digest) = self.envelope.as_ref().filter(|(envelope, _)| envelope.len() <= LARGE_ROW_BYTES)?;
-        let behind = match holds {
-            Held::Nothing => true,
-            Held::Digest(held) => held != *digest,
-            Held::Untrusted(readable) => readable != Some(*digest),
-            Held::NoReply | Held::Failed => false,
+    /// Whether the merged object covers the context. Valid only until the answer has taken the object.
+    pub(crate) fn covers(&self, context: &CausalContext) -> bool {
+        match &self.object {
+            Some(object) => object.context.covers(context),
+            None => context.is_empty(),
+        }
+    }
+
+    /// Returns true if the replica's copy is included, so that its vote can count.
+    pub(crate) fn accounts_for(&self, holds: HeldCopy) -> bool {
+        match holds {
+            HeldCopy::Nothing => true,
+            HeldCopy::Digest(digest) => self.includes(digest),
+            HeldCopy::NoReply | HeldCopy::Untrusted(_) | HeldCopy::Failed => false,
+        }
+    }
+
+    /// Returns the merged envelope and its digest, if a replica with this copy is to be repaired.
+    pub(crate) fn repair_for(&self, holds: HeldCopy) -> Option<(Bytes, u64)> {
+        let (envelope, digest) = self.envelope.as_ref()?;
+
+        // A large row is left to anti-entropy. Its repair would fill the queue that the writes of clients need.
+        if envelope.len() > LARGE_ROW_BYTES {
+            return None;
+        }
+
+        let is_stale = match holds {
+            HeldCopy::Nothing => true,
+            HeldCopy::Digest(held) => held != *digest,
+            HeldCopy::Untrusted(readable) => readable != Some(*digest),
+            HeldCopy::NoReply | HeldCopy::Failed => false,
         };
-        behind.then(|| (envelope.clone(), *digest))
+        if is_stale { Some((envelope.clone(), *digest)) } else { None }
     }
 }
 
 impl Read {
-    /// Sends every replica that is behind what it lacks (C7), once every state that was seen has been merged.
+    /// Sends the merged object to every stale replica (C7).
     pub(super) fn repair(&mut self, now: Now, actions: &mut Actions) {
-        if self.replicas.iter().any(|r| r.pending == Pending::Object && r.holds != Held::NoReply) {
+        // While the object behind a digest is being fetched, the merge is incomplete.
+        let is_fetching = self
+            .replicas
+            .iter()
+            .any(|replica| replica.pending == PendingRequest::Object && replica.holds != HeldCopy::NoReply);
+        if is_fetching {
             return;
         }
+
         for replica in &mut self.replicas {
-            let Some((object, digest)) = self.merged.repair_for(replica.holds) else { continue };
-            if replica.pending != Pending::Nothing || replica.is_fallback {
+            if replica.pending != PendingRequest::Nothing || replica.is_fallback {
                 continue;
             }
-            (replica.holds, replica.pending) = (Held::Digest(digest), Pending::Repair);
-            let (key, durability, to) = (self.request.key.clone(), Durability::Fsync, replica.node);
-            if to == self.plan.this {
-                actions.push(Action::MergeHere { step: StepNumber::default(), key, object, durability });
+            let Some((object, digest)) = self.merged.repair_for(replica.holds) else { continue };
+
+            replica.holds = HeldCopy::Digest(digest);
+            replica.pending = PendingRequest::Repair;
+
+            let step = StepNumber::default();
+            let key = self.request.key.clone();
+            let durability = Durability::Fsync;
+            if replica.node == self.plan.this {
+                actions.push(Action::MergeHere { step, key, object, durability });
             } else {
                 let request = ReplicaRequest::Merge { key, object, base: None, durability };
-                actions.push(Action::Send {
-                    step: StepNumber::default(),
-                    to,
-                    request,
-                    deadline: now + self.timers.background(),
-                });
+                let deadline = now + self.timers.background();
+                actions.push(Action::Send { step, to: replica.node, request, deadline });
             }
         }
     }
@@ -199,20 +255,26 @@ mod tests {
         let (left, right) = (written(&first, 1, 2), written(&first, 2, 2));
         let mut gathered = MergedReplies::default();
         for object in [&left, &right, &left] {
-            assert_eq!(gathered.add(object.encode(), false), Some(digest(object)));
+            assert_eq!(gathered.add(object.encode(), Checksum::Unverified), Some(digest(object)));
         }
         let mut both = left.clone();
         both.merge(right.clone());
         assert_eq!([*gathered.take_object(), *gathered.take_object()], [both.clone(), both.clone()]);
         let lacking = |holds| gathered.repair_for(holds).map(|(envelope, _)| Object::decode(&envelope).unwrap());
-        assert_eq!(lacking(Held::Digest(digest(&both))), None);
-        assert_eq!(lacking(Held::Untrusted(Some(digest(&both)))), None);
-        for holds in [Held::Nothing, Held::Untrusted(None), Held::Digest(digest(&first)), Held::Digest(digest(&left))] {
+        assert_eq!(lacking(HeldCopy::Digest(digest(&both))), None);
+        assert_eq!(lacking(HeldCopy::Untrusted(Some(digest(&both)))), None);
+        for holds in [
+            HeldCopy::Nothing,
+            HeldCopy::Untrusted(None),
+            HeldCopy::Digest(digest(&first)),
+            HeldCopy::Digest(digest(&left)),
+        ] {
             assert_eq!(lacking(holds).as_ref(), Some(&both), "{holds:?}");
         }
-        assert_eq!((lacking(Held::NoReply), lacking(Held::Failed)), (None, None));
+        assert_eq!((lacking(HeldCopy::NoReply), lacking(HeldCopy::Failed)), (None, None));
         assert!(
-            gathered.accounts_for(Held::Digest(digest(&both))) && !gathered.accounts_for(Held::Digest(digest(&first)))
+            gathered.accounts_for(HeldCopy::Digest(digest(&both)))
+                && !gathered.accounts_for(HeldCopy::Digest(digest(&first)))
         );
     }
 
@@ -222,7 +284,7 @@ mod tests {
         let mut bad = written(&Object::default(), 1, 1).encode().to_vec();
         let last = bad.len() - 1;
         bad[last] ^= 1;
-        assert_eq!(gathered.add(Bytes::from(bad), false), None);
-        assert!(gathered.is_empty() && gathered.repair_for(Held::Nothing).is_none());
+        assert_eq!(gathered.add(Bytes::from(bad), Checksum::Unverified), None);
+        assert!(gathered.is_empty() && gathered.repair_for(HeldCopy::Nothing).is_none());
     }
 }

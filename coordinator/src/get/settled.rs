@@ -1,12 +1,18 @@
 //! A read that answers only once R replicas have what it returns (the write-back of Attiya, Bar-Noy and Dolev, 1995).
 //!
-//! An ordinary read can return a write that a single replica has, and repairs the others afterwards. If that replica loses its disk
-//! first, the write is gone. A client that follows the changes of a bucket would keep it for good.
+//! An ordinary read is not enough for a client that follows the changes of a bucket:
+//!
+//! 1. The read returns a write that only one replica has, and repairs the other replicas afterwards.
+//! 2. That replica loses its disk before the repairs arrive, so the write is gone.
+//! 3. The client keeps the write for ever.
+//!
+//! So a [`SettledRead`] wraps an ordinary [`Read`]. If the replicas differ, it withholds the answer until the repairs
+//! have succeeded.
 
 use rondo_ring::{Epoch, NodeId};
 
 use super::Read;
-use super::replica::{Pending, Replica};
+use super::replica::{PendingRequest, ReplicaState};
 use crate::answer::{Failure, Outcome, ReadAnswer};
 use crate::message::Want;
 use crate::{Action, Actions, Event, Now};
@@ -43,45 +49,70 @@ impl SettledRead {
         self.read.planned()
     }
 
-    fn settle(&mut self, of_read: Actions, now: Now) -> Actions {
+    /// Passes on the actions of the inner read, but holds back its answer until the result is settled.
+    fn settle(&mut self, inner_actions: Actions, now: Now) -> Actions {
         let mut actions = Actions::new();
-        for action in of_read {
+        for action in inner_actions {
             match action {
                 Action::AnswerRead(Ok(answer)) if !answer.is_unanimous => self.withhold(answer, now, &mut actions),
                 other => actions.push(other),
             }
         }
-        if let Some(verdict) = self.withheld.as_ref().and_then(|_| self.verdict(now)) {
-            actions.extend(self.withheld.take().map(|answer| Action::AnswerRead(verdict.map(|()| answer))));
+
+        let Some(answer) = self.withheld.take() else { return actions };
+        match self.repair_progress(now) {
+            RepairProgress::InProgress => self.withheld = Some(answer),
+            RepairProgress::Settled => actions.push(Action::AnswerRead(Ok(answer))),
+            RepairProgress::Failed(failure) => actions.push(Action::AnswerRead(Err(failure))),
         }
         actions
     }
 
-    /// Also asks the other replicas that count. So one that answers but cannot write, such as a full disk, stops no client.
     fn withhold(&mut self, answer: ReadAnswer, now: Now, actions: &mut Actions) {
+        // The remaining replicas are asked too. Otherwise one replica that can be read but not repaired, for example
+        // because its disk is full, would make the read fail.
         let read = &mut self.read;
         for index in 0..read.replicas.len() {
-            let Replica { node, pending, .. } = read.replicas[index];
-            if pending == Pending::Unasked && read.plan.quorum.counts(node) {
+            let ReplicaState { node, pending, .. } = read.replicas[index];
+            if pending == PendingRequest::Unasked && read.plan.quorum.counts(node) {
                 read.ask(index, Want::Digest, now, actions);
             }
         }
+
+        // The inner read has answered, so it requests no further wake-ups itself.
         actions.push(Action::WakeAt(read.request.deadline));
         self.withheld = Some(answer);
     }
 
-    /// `None` while the repairs may still succeed.
-    fn verdict(&self, now: Now) -> Option<Result<(), Failure>> {
-        let Read { replicas, merged, plan, request, .. } = &self.read;
-        let has_all = |node: NodeId| {
-            replicas.iter().any(|it| it.node == node && it.pending == Pending::Nothing && merged.is_held_by(it.holds))
-        };
-        if plan.quorum.is_met_by(has_all) {
-            Some(Ok(()))
-        } else if self.read.is_finished() {
-            Some(Err(plan.quorum.unavailable(Outcome::NotApplied)))
-        } else {
-            (now >= request.deadline).then(|| Err(plan.quorum.timed_out(Outcome::NotApplied)))
+    fn repair_progress(&self, now: Now) -> RepairProgress {
+        let quorum = &self.read.plan.quorum;
+        if quorum.is_met_by(|node| self.has_merged_object(node)) {
+            return RepairProgress::Settled;
         }
+
+        if self.read.is_finished() {
+            return RepairProgress::Failed(quorum.unavailable(Outcome::NotApplied));
+        }
+        if now >= self.read.request.deadline {
+            return RepairProgress::Failed(quorum.timed_out(Outcome::NotApplied));
+        }
+        RepairProgress::InProgress
     }
+
+    /// Whether the replica is known to hold the merged object. A repair counts only once it is acknowledged.
+    fn has_merged_object(&self, node: NodeId) -> bool {
+        self.read.replicas.iter().any(|replica| {
+            replica.node == node
+                && replica.pending == PendingRequest::Nothing
+                && self.read.merged.is_held_by(replica.holds)
+        })
+    }
+}
+
+/// Whether R replicas hold the object of a withheld answer.
+enum RepairProgress {
+    /// Not yet, but the repairs may still succeed.
+    InProgress,
+    Settled,
+    Failed(Failure),
 }

@@ -1,79 +1,118 @@
-//! Reads with a sloppy quorum: fallbacks replace the replicas that fail or stay silent (C18).
+//! Reads with a sloppy quorum, in which fallbacks replace the replicas that fail or stay silent (C18).
+//!
+//! A fallback replies from the hints that it keeps for the key's replicas. It knows only the writes that were sent to
+//! it, so its reply says less than a replica's. In particular, fallbacks that have nothing do not show that the key is
+//! absent (C4).
 
 use rondo_ring::{Liveness, NodeId};
 use rondo_simulation::reached;
-use rondo_storage::versions::CausalContext;
 
-use super::repair::Held;
-use super::{FetchMode, Read, Replica};
+use super::{FetchMode, HeldCopy, Read, ReplicaState};
 use crate::message::Want;
 use crate::quorum::Decision;
 use crate::{Actions, Now};
 
 impl Read {
-    /// Returns true if only fallbacks voted and none keeps anything of the key. This does not tell what the replicas
-    /// hold.
-    pub(super) fn found_nothing(&self) -> bool {
+    /// Returns true if only fallbacks have voted, and none has anything of the key. The read then does not know what
+    /// the replicas hold.
+    pub(super) fn has_only_empty_fallbacks(&self) -> bool {
         self.plan.quorum.counts_fallbacks() && self.plan.quorum.acked_by_replicas() == 0 && self.merged.is_empty()
     }
 
-    /// Whether the replies have all that the client has seen, or what has replaced it.
-    pub(super) fn has_reached(&self, context: &CausalContext) -> bool {
-        // A client reads a value that all replicas have. Then they are cut off, and a fallback takes another client's write. That hint
-        // lacks the value, so alone it would show the first client a state without it.
-        let has_replica = || self.replicas.iter().any(|r| !r.is_fallback && self.merged.accounts_for(r.holds));
-        match &self.request.unsettled {
-            Some(unsettled) if has_replica() => self.merged.covers(unsettled),
-            _ => self.merged.covers(context),
+    /// Whether the replies contain every write that the client has seen, or a write that has replaced it.
+    pub(super) fn covers_client_context(&self) -> bool {
+        let Some(context) = &self.request.at_least else { return true };
+
+        // Writes that every replica has seen need no check, but only if a replica has replied:
+        //
+        // 1. Ann reads a value that all replicas have.
+        // 2. The replicas are cut off, and a fallback takes Bob's write.
+        // 3. That hint lacks Ann's value, so on its own it would show her a state without the value.
+        if let Some(unsettled) = &self.request.unsettled
+            && self.has_merged_a_replica()
+        {
+            return self.merged.covers(unsettled);
         }
+
+        self.merged.covers(context)
+    }
+
+    fn has_merged_a_replica(&self) -> bool {
+        self.replicas.iter().any(|replica| !replica.is_fallback && self.merged.accounts_for(replica.holds))
     }
 
     /// Asks fallbacks in place of failed replicas until the quorum can be met again. Returns true if it can. Strict
     /// quorums have no fallbacks.
     pub(super) fn ask_fallbacks(&mut self, now: Now, actions: &mut Actions) -> bool {
-        let mut index = 0;
-        while self.plan.quorum.decision() == Decision::Impossible
-            && let Some(&Replica { node: replica, is_fallback: stands_in, .. }) = self.replicas.get(index)
-        {
-            if !stands_in && self.plan.quorum.has_failed(replica) && self.plan.quorum.counts(replica) {
-                let Some(node) = self.fallbacks.assign(replica, &mut self.plan.quorum) else { break };
-                self.ask_fallback(node, now, actions);
+        for index in 0..self.replicas.len() {
+            if self.plan.quorum.decision() != Decision::Impossible {
+                break;
             }
-            index += 1;
+
+            let ReplicaState { node, is_fallback, .. } = self.replicas[index];
+            let needs_fallback = !is_fallback && self.plan.quorum.has_failed(node) && self.plan.quorum.counts(node);
+            if !needs_fallback {
+                continue;
+            }
+
+            let Some(fallback) = self.fallbacks.assign(node, &mut self.plan.quorum) else { break };
+            self.ask_fallback(fallback, now, actions);
         }
-        let possible = self.plan.quorum.decision() != Decision::Impossible;
-        if possible {
-            self.ask_as_needed(now, actions);
+
+        if self.plan.quorum.decision() == Decision::Impossible {
+            return false;
         }
-        possible
+        self.ask_as_needed(now, actions);
+        true
     }
 
     pub(super) fn ask_fallback(&mut self, node: NodeId, now: Now, actions: &mut Actions) {
-        self.replicas.push(Replica { is_fallback: true, ..Replica::new(node, Liveness::Up, None) });
-        self.ask(self.replicas.len() - 1, Want::Object, now, actions);
+        let index = self.replicas.len();
+        self.replicas.push(ReplicaState { is_fallback: true, ..ReplicaState::new(node, Liveness::Up, None) });
+        self.ask(index, Want::Object, now, actions);
     }
 
-    /// Returns true while fallbacks must not vote. They have nothing, and would take the place of replicas that may still answer.
-    pub(super) fn needs_replica(&self) -> bool {
-        let replicas = || self.replicas.iter().filter(|r| !r.is_fallback);
-        self.merged.is_empty() && replicas().any(Replica::is_waiting) && !replicas().any(|r| r.holds == Held::Nothing)
+    /// Returns true while fallbacks that have nothing must not vote. They would take the place of replicas that may
+    /// still reply with a value.
+    pub(super) fn must_wait_for_replicas(&self) -> bool {
+        if !self.merged.is_empty() {
+            return false;
+        }
+
+        let replicas = || self.replicas.iter().filter(|replica| !replica.is_fallback);
+        let awaits_replica = replicas().any(ReplicaState::is_waiting);
+        let replica_has_nothing = replicas().any(|replica| replica.holds == HeldCopy::Nothing);
+        awaits_replica && !replica_has_nothing
     }
 
-    /// Asks all remaining replicas, whatever the budget for hedges. Later calls ask fallbacks for those that stay silent.
+    /// Turns to other nodes if a sloppy read still lacks votes when its timer fires. It first asks all remaining
+    /// replicas, regardless of the budget for hedges. Later calls ask fallbacks for the replicas that stay silent.
     pub(super) fn pass_over_silent(&mut self, now: Now, actions: &mut Actions) {
-        if self.pass_over_at.take_if(|at| now >= *at).is_none() || self.plan.quorum.decision() != Decision::Undecided {
+        let is_due = self.pass_over_at.is_some_and(|pass_over_at| now >= pass_over_at);
+        if !is_due {
             return;
         }
-        let before = actions.len();
-        (0..self.replicas.len()).for_each(|_| self.ask_one_more(now, actions));
+        self.pass_over_at = None;
+        if self.plan.quorum.decision() != Decision::Undecided {
+            return;
+        }
+
+        let actions_before = actions.len();
+        for _ in 0..self.replicas.len() {
+            self.ask_one_more(now, actions);
+        }
         self.fetch(now, FetchMode::Hedge, actions);
+        let has_asked_more = actions.len() > actions_before;
+
+        // The replicas get time to reply before any fallback is asked.
         let patience = self.timers.forward_patience();
-        if actions.len() > before || now < self.began + patience {
+        if has_asked_more || now < self.began + patience {
             self.pass_over_at = Some(now + patience / 2);
             return;
         }
+
         let replicas = self.plan.read_set.iter().map(|replica| replica.node);
-        let silent = replicas.filter(|&replica| self.lacks_reply_for(replica)).collect();
+        let silent = replicas.filter(|&replica| !self.has_reply_for(replica)).collect();
         for (fallback, _) in self.fallbacks.pass_over(silent, &mut self.plan.quorum) {
             reached("silent nodes passed over by reads");
             self.ask_fallback(fallback, now, actions);
@@ -81,9 +120,11 @@ impl Read {
         }
     }
 
-    /// Returns true if neither the replica nor a fallback for it has sent a reply that can count.
-    fn lacks_reply_for(&self, replica: NodeId) -> bool {
-        let stands_for = |r: &&Replica| r.node == replica || self.fallbacks.replaced_replica(r.node) == Some(replica);
-        !self.replicas.iter().filter(stands_for).any(|r| self.merged.accounts_for(r.holds))
+    /// Returns true if the replica, or a fallback for it, has sent a reply that can count.
+    fn has_reply_for(&self, replica: NodeId) -> bool {
+        self.replicas
+            .iter()
+            .filter(|state| state.node == replica || self.fallbacks.replaced_replica(state.node) == Some(replica))
+            .any(|state| self.merged.accounts_for(state.holds))
     }
 }

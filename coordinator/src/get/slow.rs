@@ -1,26 +1,44 @@
-//! Order of the replicas by latency: much slower ones are asked last.
+//! Reorders the replicas at the start of a read, so that those that are much slower than the others are asked last.
+//!
+//! Latency is measured only by reads. So a few reads keep the normal order, or a replica that has recovered would never
+//! be found to be fast again.
+
+use std::time::Duration;
 
 use rondo_ring::NodeId;
 
-use super::Replica;
+use super::ReplicaState;
 use crate::Now;
 use crate::timers::Timers;
 
-/// Returns true for one read in 31. Such a read does not ask slow replicas last, so that their recovery is noticed. The
-/// budget allows more hedges than that, so the read costs its client no more than a hedge. The clock selects these
-/// reads.
+/// One read in this many keeps the normal order. The hedge budget allows more hedges than that, so a slow replica
+/// delays such a read only until its hedge is sent.
+const PROBE_ONE_IN: u128 = 31;
+/// A replica is slow if its latency is more than this many times the latency of the fastest other replica.
+const SLOW_FACTOR: u32 = 4;
+
+/// Whether this read keeps the normal order. The clock's microseconds serve as the random choice.
 pub(super) fn is_probe_read(now: Now) -> bool {
-    const ONE_IN: u128 = 31;
-    now.as_micros().is_multiple_of(ONE_IN)
+    now.as_micros().is_multiple_of(PROBE_ONE_IN)
 }
 
-/// Moves much slower replicas behind the others with the same liveness.
-pub(super) fn move_last(this: NodeId, replicas: &mut [Replica], timers: &Timers) {
-    const SLOW_FACTOR: u32 = 4;
-    let known = |r: &Replica| r.read_p95.filter(|_| r.node != this).map(|p95| timers.patience(Some(p95)));
-    let Some(best) = replicas.iter().filter_map(known).min() else { return };
-    let slow = |r: &Replica| known(r) > Some(best * SLOW_FACTOR);
-    if replicas.iter().any(slow) {
-        replicas.sort_by_key(|r| (r.node != this, r.liveness, slow(r)));
+/// Moves slow replicas behind the others with the same liveness. This node stays first.
+pub(super) fn move_last(this: NodeId, replicas: &mut [ReplicaState], timers: &Timers) {
+    let latency = |replica: &ReplicaState| peer_latency(replica, this, timers);
+    let Some(fastest) = replicas.iter().filter_map(latency).min() else { return };
+
+    let is_slow = |replica: &ReplicaState| latency(replica).is_some_and(|latency| latency > fastest * SLOW_FACTOR);
+    if replicas.iter().any(is_slow) {
+        replicas.sort_by_key(|replica| (replica.node != this, replica.liveness, is_slow(replica)));
     }
+}
+
+/// The 95th percentile of a peer's read latency, within the bounds that the timers set. `None` for this node, and for a
+/// peer that has not been measured.
+fn peer_latency(replica: &ReplicaState, this: NodeId, timers: &Timers) -> Option<Duration> {
+    if replica.node == this {
+        return None;
+    }
+    let p95 = replica.read_p95?;
+    Some(timers.patience(Some(p95)))
 }
