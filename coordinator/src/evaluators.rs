@@ -1,20 +1,23 @@
-//! Keeps two replicas from evaluating conditions on one key at the same time (C31, docs/decisions/0110-conditions-change-hands.md).
+//! Keeps two replicas from evaluating conditions on one key at the same time (C31,
+//! docs/decisions/0110-conditions-change-hands.md).
 //!
-//! All nodes send a conditional write to the same replica, the key's *evaluator*. When that role moves, they learn of it at
-//! different times:
+//! All nodes send a conditional write to the same replica, the key's *evaluator*. When that role moves, they learn of
+//! it at different times:
 //!
 //! 1. A steps down. It still has Ann's write, and has read from a majority that the key is absent.
 //! 2. B gets Bob's write, and reads the same.
 //! 3. Both create the key.
 //!
-//! So each replica remembers who has lately read a key for a condition, and tells the next such reader. Any two majorities share a
-//! replica, so one of the two evaluators learns of the other. It asks that one for permission, and then reads again. The other one
-//! gives permission once its own write has reached a majority. It has now heard of the first one, so it asks in turn.
+//! So each replica remembers which nodes have recently read a key for a condition, and tells the next such reader. Any
+//! two majorities share a replica, so one of the two evaluators learns of the other. Suppose that B learns of A. B asks
+//! A for permission, and then reads again. A gives permission once its own write has reached a majority. A has now
+//! heard of B, so its next write asks B in turn.
 //!
-//! If both ask, the write with the lower [`Ticket`] goes first, so neither waits for ever (Ricart and Agrawala, CACM 1981).
+//! If both ask at once, the write with the lower [`Ticket`] goes first, so neither waits for ever (Ricart and Agrawala,
+//! CACM 1981).
 //!
-//! This is no consensus. Nothing is stored, and an evaluator that does not answer is left out. `put/evaluation.rs` has the steps of
-//! a write. This file has what all writes of a node share.
+//! This is not consensus. Nothing is stored, and an evaluator that does not reply is left out. Each node has one
+//! [`Evaluators`], which all its writes share. `put/evaluation.rs` has the steps of a single write.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,18 +28,20 @@ use rondo_simulation::mutant;
 
 use crate::Now;
 
-/// An evaluator is remembered for this long. A write that takes longer from its read to a majority counts as paused.
+/// An evaluator is remembered for this long. A write that takes longer from its read until a majority has
+/// stored it counts as paused.
 const REMEMBERED_FOR: Duration = Duration::from_secs(5);
-/// The most pairs of key and evaluator that are noted in this time. More than that shorten it.
+/// The most pairs of key and evaluator that are recorded in one such period. If there are more, the period ends early.
 const PERIOD_ENTRIES_MAX: usize = 50_000;
-/// The most evaluators that a reply names. A key has no more replicas, even while it moves.
+/// The most evaluators that a reply names. A key has no more replicas than this, even while its partition moves.
 pub(crate) const EVALUATORS_MAX: usize = 2 * ReplicationFactor::MAX as usize;
 
-/// The place of a conditional write among those of all nodes. It is higher than every ticket that its node had heard of.
+/// The position of a conditional write in the order of all nodes' writes, like a Lamport clock. A new ticket is higher
+/// than every ticket that its node has heard of.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket(pub u64);
 
-/// A node that has lately read a key for a condition.
+/// A node that has recently read a key for a condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Evaluator {
     /// The node.
@@ -56,11 +61,12 @@ impl Evaluator {
 pub struct Evaluation {
     /// This node.
     pub this: NodeId,
-    /// The token of the key. Keys that share one count as one key here, which at worst makes a write wait.
+    /// The token of the key. Keys with the same token count as one key here, which at worst makes a write wait.
     pub token: Token,
     /// Nodes that may be evaluators although no read has named them.
     pub also_ask: NodeList,
-    /// The nodes that the write has dealt with since its last request. It has read the key again after that.
+    /// The nodes that have given permission, or were left out, since the write last requested it. The write has read
+    /// the key again after that.
     pub asked: NodeList,
     /// Whether the write can still be left to another replica.
     pub can_hand_over: bool,
@@ -86,21 +92,24 @@ pub enum Permission {
 #[derive(Debug, Default)]
 pub struct Evaluators {
     recent: RecentEvaluators,
-    /// Each belongs to a request in progress, so the limit on requests bounds them.
+    /// Each entry belongs to a request in progress, so the limit on requests bounds the size.
     own_writes: BTreeMap<(Token, Ticket), OwnWrite>,
+    /// The highest ticket that this node has issued or heard of.
     highest_ticket: Ticket,
     is_stopping: bool,
 }
 
+/// A conditional write that this node coordinates.
 #[derive(Debug, Default)]
 struct OwnWrite {
     /// The evaluators that need not be asked again.
     asked: NodeList,
+    /// Whether the write has permission to evaluate its condition.
     is_granted: bool,
 }
 
 impl Evaluators {
-    /// Notes that a node reads a key for a condition. Returns the other nodes that have lately done so.
+    /// Notes that a node reads a key for a condition. Returns the other nodes that have recently done so.
     pub fn on_read(&mut self, token: Token, reader: NodeId, now: Now) -> Vec<Evaluator> {
         self.recent.note(token, Evaluator::reading_now(reader), now);
         self.recent.other_than(token, reader, now)
@@ -113,11 +122,12 @@ impl Evaluators {
         }
     }
 
-    /// Returns the ticket for a new write. Call [`finish`](Self::finish) with it in the end.
+    /// Returns the ticket for a new write. Call [`finish`](Self::finish) with it when the write is done.
     pub fn take_ticket(&mut self, token: Token) -> Ticket {
         self.highest_ticket = Ticket(self.highest_ticket.0.saturating_add(1));
 
-        // The write counts from now on. Otherwise a later ticket could get this node's permission, and then give way to it too.
+        // The write is registered before it requests permission. Otherwise another node's write with a later ticket
+        // could get this node's permission, and then give permission to this write too.
         self.own_writes.insert((token, self.highest_ticket), OwnWrite::default());
         self.highest_ticket
     }
@@ -131,10 +141,12 @@ impl Evaluators {
             return Permission::Stopping;
         }
 
-        // This node is one of the replicas that the write has read.
+        // This node is one of the replicas that the write has read, so it records the read like any other replica.
         let mut others = self.on_read(token, this, now);
         for &node in &evaluation.also_ask {
-            if node != this && others.iter().all(|other| other.node != node) {
+            let is_listed = others.iter().any(|other| other.node == node);
+            if node != this && !is_listed {
+                // No replica has reported a read by that node, so it gets the longest idle time.
                 others.push(Evaluator { node, idle: REMEMBERED_FOR });
             }
         }
@@ -147,13 +159,16 @@ impl Evaluators {
         if write.is_granted { Permission::Granted } else { Permission::AskFirst { ticket, others } }
     }
 
-    /// Answers another evaluator, which asks whether its write may go ahead. It repeats the question until it may.
+    /// Answers another evaluator, which asks whether its write may go ahead. It repeats the request until it may.
     pub fn permits(&mut self, this: NodeId, token: Token, (ticket, asker): (Ticket, NodeId), now: Now) -> bool {
-        // Every write of this node that is not waited for will now ask in turn, with a later ticket.
+        // From now on, each write of this node that the asker does not wait for has to ask in turn. New writes get a
+        // later ticket than the asker's.
         self.recent.note(token, Evaluator::reading_now(asker), now);
         self.highest_ticket = self.highest_ticket.max(ticket);
 
-        for ((_, own_ticket), write) in self.own_writes.range((token, Ticket(0))..=(token, Ticket(u64::MAX))) {
+        let writes_of_key = self.own_writes.range((token, Ticket(0))..=(token, Ticket(u64::MAX)));
+        for ((_, own_ticket), write) in writes_of_key {
+            // If the tickets are equal, the node ids decide.
             let is_earlier = (*own_ticket, this) < (ticket, asker);
             if write.is_granted || is_earlier {
                 return false;
@@ -169,7 +184,10 @@ impl Evaluators {
 
     /// Leaves all further conditional writes to the other replicas.
     pub fn stop(&mut self) {
-        self.is_stopping = !mutant("evaluates while it stops");
+        self.is_stopping = true;
+        if mutant("evaluates while it stops") {
+            self.is_stopping = false;
+        }
     }
 
     /// Whether [`stop`](Self::stop) was called.
@@ -183,7 +201,10 @@ impl Evaluators {
     }
 }
 
-/// When each evaluator has last read each key. Entries are dropped in bulk, one period after the other.
+/// When each evaluator has last read each key.
+///
+/// There is one map for the current period and one for the previous period. When a period ends, the older map is
+/// dropped as a whole, so that no entry has to be expired individually.
 #[derive(Debug, Default)]
 struct RecentEvaluators {
     current: BTreeMap<(Token, NodeId), Now>,
@@ -198,16 +219,20 @@ impl RecentEvaluators {
             self.current_since = now;
         }
 
-        let before = self.previous.remove(&(token, node)).unwrap_or_default();
-        let read_at = self.current.entry((token, node)).or_insert(before);
-        *read_at = now.saturating_sub(idle).max(*read_at);
+        // An entry is in only one of the two maps, and keeps the latest time that is known.
+        let previous_read_at = self.previous.remove(&(token, node)).unwrap_or_default();
+        let read_at = self.current.entry((token, node)).or_insert(previous_read_at);
+        let reported_read_at = now.saturating_sub(idle);
+        *read_at = reported_read_at.max(*read_at);
     }
 
+    /// Returns the recent evaluators of a key, except for one node.
     fn other_than(&self, token: Token, excluded: NodeId, now: Now) -> Vec<Evaluator> {
         let of_key = (token, NodeId(0))..=(token, NodeId(u128::MAX));
+        let entries = self.current.range(of_key.clone()).chain(self.previous.range(of_key));
 
         let mut others = Vec::new();
-        for (&(_, node), &read_at) in self.current.range(of_key.clone()).chain(self.previous.range(of_key)) {
+        for (&(_, node), &read_at) in entries {
             let idle = now.saturating_sub(read_at);
             if node != excluded && idle < REMEMBERED_FOR {
                 others.push(Evaluator { node, idle });

@@ -1,23 +1,27 @@
-//! A write, from the client's request to the last replica's reply.
+//! The state machine of one write to an eventual bucket, from the client's request to the last replica's reply.
 //!
-//! The coordinating replica reads, merges and writes in its own store, and sends the result to the other replicas while its own fsync
-//! runs (Dynamo, section 4.5). It answers at W durable acknowledgements; the other replies arrive later.
+//! The *driver* in `node/server` starts a [`Write`] for each request, carries out the actions that it returns, and
+//! feeds the results back as events. The coordinating replica reads, merges and writes in its own store, and sends the
+//! result to the other replicas while its own fsync runs (Dynamo, section 4.5). It answers the client at W durable
+//! acknowledgements. The other replies arrive later.
 //!
 //! # Kinds
 //!
-//! A write decides once what kind it is (`kind.rs`). A *rival* is a version that another replica holds, and that the coordinator
-//! lacks. A write *may have a duplicate* if it has an `Idempotency-Key`, or if another node may have begun it.
+//! A write decides at its start what kind it is (`kind.rs`). Here, a *concurrent version* is a version that another
+//! replica holds and that the coordinator lacks. A write *may have a duplicate* if it has an `Idempotency-Key`, or if
+//! another node may have begun it.
 //!
-//! | the request | its coordinator | reads a quorum first | its rivals |
+//! | the request | its coordinator | reads a quorum first | its concurrent versions |
 //! |---|---|---|---|
-//! | has a condition | the first replica that is up | always | stay, or merge with an edit |
+//! | has a condition | the key's *evaluator*: the first replica that is up | always | stay, or merge with an edit |
 //! | edits a document | any replica | unless W is 1 | merge with it |
 //! | has a context, or `blind_put` is `sibling` | any replica | if it may have a duplicate, unless W is 1 | stay as siblings |
 //! | is blind, or the last writer wins | any replica | if it may have a duplicate, unless W is 1 | are replaced after that read, or else in a second round |
 //!
-//! A silent coordinator is replaced by the next one, except for an increment without an `Idempotency-Key`, which would count twice.
-//! In a sloppy quorum a fallback coordinates if no replica can be reached. `locality.rs` has the rules of `local-quorum`.
-//! A replica whose disk is full or slow lets another one coordinate (`own_disk.rs`).
+//! A node that may not coordinate the write forwards it. If the chosen coordinator is silent, the next one is asked.
+//! The exception is an increment without an `Idempotency-Key`, which would count twice. In a sloppy quorum, a fallback
+//! coordinates if no replica can be reached. A replica whose disk is full or slow lets another replica coordinate
+//! (`own_disk.rs`). `locality.rs` has the rules of `local-quorum`.
 //!
 //! # Phases
 //!
@@ -31,16 +35,17 @@
 //! | phase | the write waits for | file |
 //! |---|---|---|
 //! | `Forwarding` | another node, which coordinates it. If none does, this node may still read and update. | `forward.rs` |
-//! | `Reading` | what a quorum holds, and with a condition for other replicas that evaluate one. Most writes begin with the next phase. | `reading.rs`, `evaluation.rs` |
+//! | `Reading` | what a quorum holds and, if it has a condition, for other evaluators. Most writes skip this phase. | `reading.rs`, `evaluation.rs` |
 //! | `Updating` | this node's store, which gives the write its dot | this one |
 //! | `FirstRound` | W acknowledgements. Most writes end here. | `round.rs` |
-//! | `SecondRound` | W acknowledgements of a version that replaces its rivals | `second_round.rs` |
+//! | `SecondRound` | W acknowledgements of a version that replaces its concurrent versions | `second_round.rs` |
 //!
-//! `answer.rs` decides what the client is told. In a round, a replica may have no room (`retries.rs`), miss the write (`hints.rs`),
-//! or be replaced by a fallback (`sloppy.rs`). In every phase the partition may get other replicas (`moves.rs`).
+//! `answer.rs` decides what the client is told. In a round, a replica may be busy (`retries.rs`), miss the write
+//! (`hints.rs`), or be replaced by a fallback (`sloppy.rs`). In every phase, the partition may move to other replicas
+//! (`moves.rs`).
 //!
-//! Each action opens a numbered step (`steps.rs`), so a result is never taken for that of another action. The write is finished when
-//! it is answered and no step is open that matters.
+//! Each action opens a numbered step (`steps.rs`), so that a result is never attributed to the wrong action. The write
+//! is finished when the client is answered and no open step can lead to more work.
 
 mod additions;
 mod answer;
@@ -68,31 +73,31 @@ use rondo_storage::store::StoreError;
 use crate::answer::Outcome;
 pub use crate::message::Origin;
 use crate::options::CoordinatorOptions;
-use crate::plan::{Fallbacks, Plan, PlannedReplica, Purpose};
+use crate::plan::{Fallbacks, Plan, Purpose};
 use crate::quorum::Decision;
 pub use crate::timers::CLIENT_PATIENCE_MIN;
 use crate::timers::Timers;
 use crate::{Action, Actions, Event, Now, StepNumber};
-use additions::{Identity, Instructions};
+use additions::{RequestIdentity, StoreInstructions};
 use evaluation::OtherEvaluators;
 use forward::{EarlierAttempts, Stall};
-use kind::{FirstRead, Kind};
+use kind::{FirstRead, WriteKind};
 pub use locality::Locality;
 use own_disk::OwnDisk;
 use phase::Phase;
 pub use request::WriteRequest;
-use steps::{Step, Steps, Task};
+use steps::{OpenStep, OpenSteps, Task};
 
 /// The state machine of one write. Feed it events until it [is finished](Self::is_finished).
 #[derive(Debug)]
 pub struct Write {
-    /// It stays as it came, unless its bucket gets another N.
+    /// The request as it arrived. It changes only if its bucket gets another N.
     request: WriteRequest,
-    kind: Kind,
-    identity: Identity,
-    instructions: Instructions,
+    kind: WriteKind,
+    identity: RequestIdentity,
+    instructions: StoreInstructions,
     phase: Phase,
-    steps: Steps,
+    steps: OpenSteps,
     /// The replicas and their votes.
     plan: Plan,
     /// Fallbacks for replicas that miss the write. Empty in a strict quorum.
@@ -100,15 +105,19 @@ pub struct Write {
     timers: Timers,
     /// When the write reached this node.
     began: Now,
-    /// Until this time the client waits for this node, and no other node carries out the same request.
+    /// Until this time the client waits for this node, and no other node carries out the same request. Zero if the
+    /// client has gone, or if the write was forwarded and another replica may have begun it.
     exclusive_until: Now,
-    /// Whether a node may have the write that was asked before this one began to coordinate it.
-    elsewhere: Outcome,
+    /// `Unknown` if this node has forwarded the write before coordinating it, and another node may have stored it.
+    earlier_outcome: Outcome,
+    /// Set once this node has taken over from the nodes to which it forwarded the write.
     earlier_attempts: Option<EarlierAttempts>,
+    /// Set once a conditional write has learnt that other nodes evaluate conditions on its key.
     other_evaluators: Option<Box<OtherEvaluators>>,
     own_disk: OwnDisk,
     /// How often the pause before a retry has doubled. `None` until a node has to be asked again.
     pause_doublings: Option<u8>,
+    /// Whether a forwarded sloppy write has already checked which nodes it can reach.
     has_probed: bool,
     /// Whether this node was drained at some time during the write.
     is_drained: bool,
@@ -116,30 +125,35 @@ pub struct Write {
 }
 
 impl Write {
-    /// Starts a write. If too many replicas are known to be down for W, it fails at once and nothing is written anywhere.
+    /// Starts a write. If too many replicas are known to be down for W, it fails at once and nothing is written.
     #[inline]
     pub fn start(request: WriteRequest, view: &Arc<View>, options: &CoordinatorOptions, now: Now) -> (Self, Actions) {
-        let (token, n) = (request.key.token(), view.replication(request.key.bucket(), request.n));
-        let plan = Plan::for_client_of(request.locality.entry(view), view, token, n, Purpose::Write(request.w));
-        let mut identity = Identity::of(&request.change);
-        let kind = Kind::of(&request, &identity, &plan);
+        let token = request.key.token();
+        let n = view.replication(request.key.bucket(), request.n);
+        let entry_node = request.locality.entry_node(view);
+        let plan = Plan::for_client_of(entry_node, view, token, n, Purpose::Write(request.w));
+
+        let mut identity = RequestIdentity::of(&request.change);
+        let kind = WriteKind::of(&request, &identity, &plan);
         if !kind.needs_majority {
             identity.leave_series(request.origin);
         }
+
+        let exclusive_until = match request.origin {
+            Origin::Peer { exclusive_until, .. } => exclusive_until,
+            Origin::Client { .. } => now + CLIENT_PATIENCE_MIN,
+        };
         let mut write = Self {
             kind,
             identity,
-            instructions: Instructions::new(&kind, &plan),
+            instructions: StoreInstructions::new(&kind, &plan),
             phase: Phase::Unwritten,
-            steps: Steps::default(),
+            steps: OpenSteps::default(),
             fallbacks: Fallbacks::new(view, token, n, request.quorum),
             timers: Timers::new(options, plan.reach()),
             began: now,
-            exclusive_until: match request.origin {
-                Origin::Peer { exclusive_until, .. } => exclusive_until,
-                Origin::Client { .. } => now + CLIENT_PATIENCE_MIN,
-            },
-            elsewhere: Outcome::NotApplied,
+            exclusive_until,
+            earlier_outcome: Outcome::NotApplied,
             earlier_attempts: None,
             other_evaluators: None,
             own_disk: OwnDisk::Usable,
@@ -150,21 +164,24 @@ impl Write {
             plan,
             request,
         };
+
+        // The read for a condition may need more distant replicas than W does, so the timeouts must allow for them.
         if kind.is_conditional() && !view.distances().is_empty() {
-            // A judge may have to read farther than W reaches.
-            write.timers = write.timers.reaching(write.plan.anew(write.votes_to_read()).reach());
+            let read_distance = write.plan.anew(write.votes_to_read()).reach();
+            write.timers = write.timers.reaching(read_distance);
         }
+
         let mut actions = Actions::new();
         write.begin(now, &mut actions);
         (write, actions)
     }
 
-    /// Decides the kind again, after a forward or a move.
+    /// Decides the kind again, after the write has come back from forwarding or its partition has moved.
     fn decide_kind(&mut self) {
-        self.kind = Kind::of(&self.request, &self.identity, &self.plan);
+        self.kind = WriteKind::of(&self.request, &self.identity, &self.plan);
     }
 
-    /// Coordinates the write, or hands it to a node that may.
+    /// Coordinates the write, or forwards it to a node that may.
     fn begin(&mut self, now: Now, actions: &mut Actions) {
         if self.avoids_own_disk(&self.plan.scope.view) {
             self.hand_over(now, actions);
@@ -177,10 +194,11 @@ impl Write {
         }
     }
 
-    /// Coordinates the write as a replica. Each replica that is down gets a hint: on a fallback, or else here in the batch of this
-    /// node's own write.
+    /// Coordinates the write as a replica. Each replica that is down gets a hint. A fallback keeps the hint if there is
+    /// one, and otherwise this node stores it in the same batch as the write.
     fn coordinate(&mut self, now: Now, actions: &mut Actions) {
-        assert!(self.plan.owns(), "C14: only an owner that reads ask coordinates a write");
+        assert!(self.plan.owns(), "C14: only a replica that serves reads coordinates a write");
+
         for replica in self.plan.down_in_write_set() {
             self.plan.quorum.fail(replica);
             self.fallbacks.assign(replica, &mut self.plan.quorum);
@@ -188,33 +206,45 @@ impl Write {
         if self.plan.quorum.decision() == Decision::Impossible {
             return self.answer_unavailable(actions);
         }
+
         self.wake_at_deadline(actions);
-        self.settle_mark(now);
+        self.decide_overwrite_mark(now);
+
         match self.kind.first_read {
             FirstRead::None => self.update(actions),
             FirstRead::Quorum => self.read_replicas(None, now, actions),
             FirstRead::ForCondition => {
-                // A permission holds for one ticket, and a write that comes back from forwarding gets a new one.
+                // A write that comes back from forwarding must ask the other evaluators again. It gets a new ticket,
+                // and their permissions were for the old one.
                 self.other_evaluators = None;
                 self.read_for_condition(now, actions);
             }
         }
     }
 
-    /// Asks this node's store to make a version. The batch contains a hint for each replica that is down, unless a fallback keeps it.
+    /// Asks this node's store to make a version. The same batch stores a hint for each replica that is down, unless a
+    /// fallback keeps that hint.
     fn update(&mut self, actions: &mut Actions) {
         self.phase.enter_before_version(Phase::Updating);
         self.plan.quorum.ask(self.plan.this);
-        let missing =
-            |replica: &&PlannedReplica| replica.liveness == Liveness::Down && self.plan.quorum.has_failed(replica.node);
-        let hint_for = self.plan.write_set().filter(missing).map(|replica| replica.node).collect();
-        let (key, change) = (self.request.key.clone(), self.change_for_store());
+
+        let hint_for = self
+            .plan
+            .write_set()
+            .filter(|replica| replica.liveness == Liveness::Down && self.plan.quorum.has_failed(replica.node))
+            .map(|replica| replica.node)
+            .collect();
+        let key = self.request.key.clone();
+        let change = self.change_for_store();
         tracing::trace!(target: "rondo::step", "update {key:?} here");
-        let (step, begin_until) = (self.steps.open(self.plan.this, Task::Update), self.begin_until());
+
+        let step = self.steps.open(self.plan.this, Task::Update);
+        let begin_until = self.begin_until();
         actions.push(Action::UpdateHere { step, key, change, n: self.request.n, hint_for, begin_until });
     }
 
-    /// Returns the latest time at which this node may begin to write.
+    /// Returns the latest time at which this node may begin to write. A forwarded write has a limit, because its sender
+    /// turns to another replica after that time.
     fn begin_until(&self) -> Now {
         match self.request.origin {
             Origin::Client { .. } => Now::MAX,
@@ -223,8 +253,8 @@ impl Write {
         }
     }
 
-    /// Handles an event that answers the action with this number, and returns the actions that follow. [`Event::Wake`] answers
-    /// none, so any number will do.
+    /// Handles an event that answers the action with this number, and returns the actions that follow.
+    /// [`Event::Wake`] answers no action, so its number is ignored.
     pub fn on_event(&mut self, number: StepNumber, event: Event, now: Now) -> Actions {
         let mut actions = Actions::new();
         if matches!(event, Event::Wake) {
@@ -235,6 +265,7 @@ impl Write {
         actions
     }
 
+    /// A write has only one timer, so the meaning of a wake-up depends on what the write is waiting for.
     fn on_wake(&mut self, now: Now, actions: &mut Actions) {
         if now >= self.request.deadline {
             self.time_out(actions);
@@ -251,9 +282,9 @@ impl Write {
         }
     }
 
-    fn on_result(&mut self, step: Step, event: Event, now: Now, actions: &mut Actions) {
+    fn on_result(&mut self, step: OpenStep, event: Event, now: Now, actions: &mut Actions) {
         match (step.task, event) {
-            // Other nodes.
+            // Replies from other nodes.
             (Task::Merge | Task::Hint, Event::Reply { result, .. }) => self.on_reply(step, &result, now, actions),
             (Task::Forward, Event::Reply { from, result }) => self.on_forward_reply(from, result, now, actions),
             (Task::Probe, Event::Reply { result: Ok(_), .. }) => {}
@@ -265,9 +296,10 @@ impl Write {
             (Task::RequestPermission, Event::Permission(permission)) => self.on_permission(permission, now, actions),
             (Task::AskEvaluator, Event::Reply { from, result }) => self.on_evaluator_reply(from, &result, now, actions),
 
-            // This node's store.
+            // Results from this node's store.
             (Task::Update | Task::Merge, event) if step.is_outdated => self.on_first_round_here(&event, actions),
             (Task::Update, Event::Updated(Ok(version))) => {
+                // The version is only queued. `Event::Durable` follows with the same step number.
                 self.steps.keep_open(step);
                 self.on_updated(version, now, actions);
             }
@@ -276,9 +308,13 @@ impl Write {
             }
             (Task::Update, Event::Updated(Err(refused))) => self.on_store_error(refused, now, actions),
             (Task::Update, Event::OtherN(n)) => self.on_other_n(n, now, actions),
-            (Task::Update, Event::Durable(result)) => self.on_committed(result.is_ok(), now, actions),
-            (Task::Merge, Event::MergedHere(result)) => self.on_committed(result.is_ok(), now, actions),
-            (Task::HintHere, Event::Hinted(result)) => self.on_hinted(result.is_ok(), now, actions),
+            (Task::Update, Event::Durable(Ok(()))) | (Task::Merge, Event::MergedHere(Ok(()))) => {
+                self.on_durable_here(now, actions);
+            }
+            (Task::Update, Event::Durable(Err(_))) | (Task::Merge, Event::MergedHere(Err(_))) => {
+                self.on_commit_failed(now, actions);
+            }
+            (Task::HintHere, Event::Hinted(result)) => self.on_hinted(&result, now, actions),
             (Task::Update | Task::Merge | Task::MergeRead, Event::Moved(replicas)) => {
                 self.on_moved_here(step, &replicas, now, actions);
             }
@@ -293,21 +329,25 @@ impl Write {
         }
     }
 
-    /// Records that the client has closed its connection. What the client writes from now on must not be replaced by
-    /// this write.
+    /// Records that the client has closed its connection. This write must not replace anything that the client writes
+    /// from now on.
     pub fn abandon(&mut self) {
         self.exclusive_until = Now::ZERO;
     }
 
-    /// Records that this node is drained. While it is, the driver calls this before each event (C30).
+    /// Records that this node is drained, so that the write succeeds only once another node has it too (C30). The
+    /// driver calls this before each event for as long as the node is drained.
     pub fn notice_drain(&mut self) {
         self.is_drained = true;
     }
 
     /// Returns true once the write is answered and nothing is outstanding that could change a replica.
     pub fn is_finished(&self) -> bool {
-        let is_finished = self.is_answered && !self.steps.has_work_left();
-        assert!(!is_finished || !self.phase.owes_hints(), "C10: each owner that missed the write has its hint");
-        is_finished
+        if !self.is_answered || self.steps.has_work_left() {
+            return false;
+        }
+
+        assert!(!self.phase.owes_hints(), "C10: each replica that missed the write has its hint");
+        true
     }
 }

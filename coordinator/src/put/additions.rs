@@ -1,12 +1,15 @@
-//! What this node adds to the client's request. The request itself stays as it came: a store or another replica gets a copy, which is
-//! put together here.
+//! What the coordinator adds to a client's write: the identity by which replicas recognise a retry, the result of the
+//! read before the write, and the overwrite mark.
+//!
+//! The client's request is never modified. The additions are kept beside it, and are applied to the copy that this
+//! node's store or another replica gets.
 
 use std::num::NonZeroU32;
 
 use rondo_storage::store::{Change, Findings};
 use rondo_storage::versions::{CausalContext, Dot, Metadata, Series};
 
-use super::kind::{ConcurrentVersions, Kind, Mark};
+use super::kind::{ConcurrentVersions, OverwriteMark, WriteKind};
 use super::{Origin, Phase, Write};
 use crate::Now;
 use crate::plan::Plan;
@@ -14,90 +17,114 @@ use crate::sites::site;
 
 /// How the replicas recognise other attempts of the same request. It travels with a forwarded write.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Identity {
+pub(super) struct RequestIdentity {
     /// The client's `Idempotency-Key`, or the random id that a write gets when it is forwarded. Otherwise 0.
     pub(super) write_id: u64,
-    /// Whether the client has said that an earlier attempt may have been carried out, or this node has made one.
+    /// Whether an earlier attempt may have been carried out. Either the client has said so, or this node has made one.
     pub(super) is_repeated: bool,
+    /// The sequence of requests to which the client has assigned this one, and its number there.
     series: Option<Series>,
 }
 
-impl Identity {
-    pub(super) fn of(Change { metadata, attempt, .. }: &Change) -> Self {
-        Self { write_id: metadata.write_id, is_repeated: attempt.is_repeated, series: attempt.series }
+impl RequestIdentity {
+    pub(super) fn of(change: &Change) -> Self {
+        Self {
+            write_id: change.metadata.write_id,
+            is_repeated: change.attempt.is_repeated,
+            series: change.attempt.series,
+        }
     }
 
     /// Takes a write that needs no majority out of its client's series.
     ///
-    /// Request 2 of a series lets a replica forget the receipt of request 1 (V13). But a node may have forwarded request 1 to two
-    /// replicas without its client's knowledge, and a weak request 2 may never meet the second attempt. That one would then surface as
-    /// a write of its own. So weak writes form a series of their own, and forwarded ones have none.
+    /// A later request of a series lets a replica forget the receipts of the earlier ones (V13). That is unsafe if the
+    /// later request reaches only a minority:
+    ///
+    /// 1. A node forwards request 1 to two replicas, without the client's knowledge.
+    /// 2. Request 2 removes the receipt of request 1, but never reaches the replica with the second attempt.
+    /// 3. The second attempt later surfaces as a write of its own.
+    ///
+    /// So such writes form a separate series, and have no series at all if they were forwarded.
     pub(super) fn leave_series(&mut self, origin: Origin) {
         self.series = match origin {
+            // Inverting the bits of the name gives the name of the separate series.
             Origin::Client { .. } => self.series.map(|series| Series { name: !series.name, ..series }),
             Origin::Peer { .. } => None,
         };
     }
 
-    /// Gives this identity to a copy of the client's change.
-    pub(super) fn give_to(&self, change: &mut Change) {
+    /// Writes this identity into a copy of the client's change.
+    pub(super) fn apply_to(&self, change: &mut Change) {
         change.metadata.write_id = self.write_id;
-        (change.attempt.is_repeated, change.attempt.series) = (self.is_repeated, self.series);
+        change.attempt.is_repeated = self.is_repeated;
+        change.attempt.series = self.series;
     }
 }
 
-/// What the coordinator tells its own store beside the change. It outlasts the phases, so a write that begins anew keeps what it
-/// has read.
+/// What the coordinator tells its own store in addition to the change. This is kept across phases, so a write that
+/// begins again keeps what it has read.
 #[derive(Debug, Default)]
-pub(super) struct Instructions {
+pub(super) struct StoreInstructions {
+    /// What the read before the write has found.
     pub(super) findings: Findings,
-    /// See [`Metadata::is_overwrite`].
+    /// Whether the version is marked as a plain overwrite. See [`Metadata::is_overwrite`].
     pub(super) is_overwrite: bool,
-    /// See [`Metadata::site`].
+    /// The site to which that mark is limited. See [`Metadata::site`].
     site: Option<NonZeroU32>,
 }
 
-impl Instructions {
-    /// Those of a write that has read nothing yet.
-    pub(super) fn new(kind: &Kind, plan: &Plan) -> Self {
+impl StoreInstructions {
+    /// The instructions of a write that has read nothing yet.
+    pub(super) fn new(kind: &WriteKind, plan: &Plan) -> Self {
         let is_weak = !kind.needs_majority && plan.read_set.len() > 1;
         Self { findings: Findings { is_weak, ..Findings::default() }, ..Self::default() }
     }
 }
 
-/// What the store needs to write a version again with a later dot.
+/// What the store needs to write a version again with a later dot, in a second round.
 #[derive(Debug)]
 pub(super) struct Rewrite {
     /// The dot of the first round.
-    pub(super) first: Dot,
-    /// All that the new version replaces: what the first one has replaced, that one itself, and its rivals.
+    pub(super) first_dot: Dot,
+    /// Everything that the new version replaces: the first version, what that has replaced, and its concurrent
+    /// versions.
     pub(super) context: CausalContext,
 }
 
 impl Write {
-    /// Settles the mark of the version, when this node begins to coordinate.
-    pub(super) fn settle_mark(&mut self, now: Now) {
-        // It is too late for a second round (C12). The write would keep an earlier dot than an acknowledged rival, which would hide it.
-        let is_late =
-            self.kind.concurrent_versions == ConcurrentVersions::ReplacedInSecondRound && now >= self.exclusive_until;
-        let mark = if is_late { Mark::None } else { self.kind.mark };
-        let scope = &self.plan.scope;
-        self.instructions.is_overwrite = mark != Mark::None;
-        self.instructions.site =
-            (mark == Mark::OverwriteOfSite).then(|| Metadata::mark_of(site(scope.view.topology(), scope.entry)));
+    /// Decides whether the version is marked as a plain overwrite. Called when this node begins to coordinate.
+    pub(super) fn decide_overwrite_mark(&mut self, now: Now) {
+        // Once the client may have moved on, there can be no second round (C12). The write could then keep an earlier
+        // dot than a concurrent version that is already acknowledged. If both had the mark, the write would be hidden.
+        let relies_on_second_round = self.kind.concurrent_versions == ConcurrentVersions::ReplacedInSecondRound;
+        let is_too_late = relies_on_second_round && now >= self.exclusive_until;
+        let mark = if is_too_late { OverwriteMark::None } else { self.kind.mark };
+
+        self.instructions.is_overwrite = mark != OverwriteMark::None;
+        self.instructions.site = match mark {
+            OverwriteMark::OverwriteOfSite => {
+                let client_site = site(self.plan.scope.view.topology(), self.plan.scope.entry);
+                Some(Metadata::mark_of(client_site))
+            }
+            OverwriteMark::None | OverwriteMark::Overwrite => None,
+        };
     }
 
-    /// The change that this node's store gets.
+    /// Returns the client's change with all additions, for this node's store.
     pub(super) fn change_for_store(&self) -> Box<Change> {
-        let Instructions { findings, is_overwrite, site } = &self.instructions;
         let mut change = Box::new(self.request.change.clone());
-        self.identity.give_to(&mut change);
+        self.identity.apply_to(&mut change);
+
+        let StoreInstructions { findings, is_overwrite, site } = &self.instructions;
         change.findings = findings.clone();
-        (change.metadata.is_overwrite, change.metadata.site) = (*is_overwrite, *site);
+        change.metadata.is_overwrite = *is_overwrite;
+        change.metadata.site = *site;
+
         if let Phase::SecondRound(second) = &self.phase
-            && let Some(Rewrite { first, context }) = &second.rewrite
+            && let Some(rewrite) = &second.rewrite
         {
-            (change.findings.first_round, change.context) = (Some(*first), Some(context.clone()));
+            change.findings.first_round = Some(rewrite.first_dot);
+            change.context = Some(rewrite.context.clone());
         }
         change
     }

@@ -1,4 +1,8 @@
-//! What the client is told, and when.
+//! Decides what the client of a write is told, and when.
+//!
+//! A write succeeds at W durable acknowledgements. It fails when W has become impossible, when its deadline passes, or
+//! when this node's store rejects it. Each failure carries an [`Outcome`]: `NotApplied` promises that no replica has
+//! the write, and `Unknown` means that some replica may have it.
 
 use rondo_ring::ClusterVersion;
 use rondo_ring::view::NodeList;
@@ -22,7 +26,7 @@ impl Write {
 
         // The disk of a drained node may be replaced at any moment, so its own copy is not enough (C30).
         if self.is_drained {
-            let own_vote = self.fallbacks.replaced_replica(self.plan.this).unwrap_or(self.plan.this);
+            let own_vote = self.represented_replica();
             self.plan.quorum.require_other_than(own_vote);
         }
 
@@ -34,17 +38,22 @@ impl Write {
         }
     }
 
-    /// Answers with success. Only [`decide`](Self::decide) leads here.
+    /// Answers with success. [`decide`](Self::decide) must have found W acknowledgements.
     pub(super) fn succeed(&mut self, actions: &mut Actions) {
         let round = self.phase.round().expect("C2: only a version can be acknowledged");
-        let (version, quorum) = (&round.version, &self.plan.quorum);
-        // A sloppy write goes on where a strict one would fail or cover more. Its client must learn that siblings may be left.
+        let version = &round.version;
+        let quorum = &self.plan.quorum;
+
+        // A sloppy write succeeds where a strict one would fail or replace more versions. The client must be told that
+        // siblings may remain.
         let is_incomplete = self.request.quorum == QuorumKind::Sloppy
             && (self.has_concurrent_versions_left() || self.has_missed_its_read());
+        let siblings_here = u32::try_from(version.siblings).unwrap_or(u32::MAX);
+
         let answer = WriteAnswer {
             dot: version.dot,
             context: version.context.clone(),
-            siblings: u32::try_from(version.siblings).unwrap_or(u32::MAX).saturating_add(round.unseen_siblings),
+            siblings: siblings_here.saturating_add(round.unseen_siblings),
             modified_us: version.modified_us,
             expires_us: version.expires_us,
             has_counters: version.has_counters,
@@ -53,132 +62,174 @@ impl Write {
             n: quorum.n(),
             hinted: round.hint_count(),
             sloppy: quorum.counts_fallbacks() || is_incomplete,
-            sum: is_increment(&self.request.change).then(|| self.sum(version)).flatten(),
+            sum: self.sum_after_increment(version),
             is_replayed: version.is_replayed && self.may_mark_replay(),
         };
         self.answer(Ok(answer), actions);
     }
 
-    /// Whether an earlier attempt that the store has found counts as one of the client. A node that has forwarded the write knows
-    /// which other replicas it has asked, and takes the mark back if need be.
+    /// Whether the response may say that it replays an earlier request, if the store has found an earlier attempt. That
+    /// is true only if the client made the attempt, and not a node. A node that has forwarded the write here knows
+    /// which other replicas it has asked, and removes the mark if necessary.
     fn may_mark_replay(&self) -> bool {
         let has_idempotency_key = Metadata::is_chosen_by_client(self.identity.write_id);
-        let is_only_attempt = self.elsewhere == Outcome::NotApplied;
-        let is_understood = self.plan.scope.view.cluster_version() >= ClusterVersion::REPLAYED_ANSWERS;
-        has_idempotency_key && is_only_attempt && is_understood
+        let is_only_attempt = self.earlier_outcome == Outcome::NotApplied;
+        let is_supported = self.plan.scope.view.cluster_version() >= ClusterVersion::REPLAYED_ANSWERS;
+        has_idempotency_key && is_only_attempt && is_supported
     }
 
-    /// The total after an increment. A retry gets that of the attempt which was carried out.
-    fn sum(&self, version: &Updated) -> Option<i64> {
+    /// The total after an increment. `None` for any other write.
+    fn sum_after_increment(&self, version: &Updated) -> Option<i64> {
+        if !is_increment(&self.request.change) {
+            return None;
+        }
         let written = Object::decode_verified(&version.object).ok()?;
-        let told = Some(self.identity.write_id).filter(|&id| id != 0).and_then(|id| written.receipts().of(id)?.sum);
-        told.or_else(|| self.request.change.edit.as_ref()?.sum_in(&written))
+
+        // A retry gets the total of the attempt that was carried out, which is in the receipt.
+        if self.identity.write_id != 0
+            && let Some(receipt) = written.receipts().of(self.identity.write_id)
+            && let Some(sum) = receipt.sum
+        {
+            return Some(sum);
+        }
+
+        self.request.change.edit.as_ref()?.sum_in(&written)
     }
 
     /// Answers that too few replicas have taken the write.
     pub(super) fn answer_unavailable(&mut self, actions: &mut Actions) {
-        self.answer(Err(self.plan.quorum.unavailable(self.outcome())), actions);
+        let failure = self.plan.quorum.unavailable(self.outcome());
+        self.answer(Err(failure), actions);
     }
 
-    /// Answers now, unless that has happened.
+    /// Answers now, unless the client is already answered.
     pub(super) fn time_out(&mut self, actions: &mut Actions) {
         if self.is_answered {
             return;
         }
-        // A success may be held back while a second replica can still begin. No replica begins after the deadline.
-        let written =
-            if let Phase::Forwarding(forwarding) = &mut self.phase { forwarding.take_written() } else { None };
-        self.answer(written.ok_or_else(|| self.plan.quorum.timed_out(self.outcome())), actions);
+
+        // The success of a forwarded write is held back while a second replica can still begin it. No replica begins
+        // after the deadline, so the success can be reported now.
+        if let Phase::Forwarding(forwarding) = &mut self.phase
+            && let Some(answer) = forwarding.take_written()
+        {
+            return self.answer(Ok(answer), actions);
+        }
+
+        let failure = self.plan.quorum.timed_out(self.outcome());
+        self.answer(Err(failure), actions);
     }
 
-    /// Every answer passes through here.
+    /// Answers the client. Every answer passes through here.
     pub(super) fn answer(&mut self, result: Result<WriteAnswer, Failure>, actions: &mut Actions) {
         assert!(!self.is_answered, "C6: a write is answered once");
-        let denies_write = result.as_ref().is_err_and(|failure| failure.outcome() == Outcome::NotApplied);
-        assert!(!denies_write || self.outcome() == Outcome::NotApplied, "C3: no replica has a write that is denied");
+        if let Err(failure) = &result
+            && failure.outcome() == Outcome::NotApplied
+        {
+            assert!(self.outcome() == Outcome::NotApplied, "C3: no replica has a write that is denied");
+        }
+
         self.is_answered = true;
         actions.push(Action::AnswerWrite(result));
     }
 
-    /// Returns `NotApplied` only if no store has queued the write, or can still do so (C3).
+    /// Returns `NotApplied` only if no store has queued the write or can still do so (C3).
     pub(super) fn outcome(&self) -> Outcome {
         match &self.phase {
-            Phase::Unwritten | Phase::Reading => self.elsewhere,
+            Phase::Unwritten | Phase::Reading => self.earlier_outcome,
             Phase::Forwarding(forwarding) => forwarding.outcome(),
-            // That holds even if the commit fails here and every replica refuses. The next write of the key may have built on the
-            // queued version, and taken it to the other replicas.
+            // The outcome is unknown even if the commit fails here and every replica refuses. The next write of the key
+            // may have built on the queued version, and carried it to the other replicas.
             Phase::Updating | Phase::FirstRound(_) | Phase::SecondRound(_) => Outcome::Unknown,
         }
     }
 
-    /// Handles a refusal of this node's store. The store has begun nothing.
-    pub(super) fn on_store_error(&mut self, refused: StoreError, now: Now, actions: &mut Actions) {
+    /// Handles an operation that this node's store has refused without beginning it.
+    pub(super) fn on_store_error(&mut self, error: StoreError, now: Now, actions: &mut Actions) {
         self.plan.quorum.fail(self.plan.this);
         self.fail_here(actions);
         if self.is_answered {
             return;
         }
-        let refused = Refused::of(refused);
+
+        // If the first round is stored, or a node that was asked before may have carried out the write, the refusal
+        // does not show that nothing was written. The write cannot be forwarded either.
+        let refusal = StoreRefusal::of(error);
         if self.outcome() == Outcome::Unknown {
-            // The first round is stored, or a node that was asked before may have carried out the write.
-            return match (refused, &self.phase) {
-                (Refused::Finally(failure), Phase::Unwritten) => self.await_earlier_attempts(failure, now, actions),
+            return match (refusal, &self.phase) {
+                (StoreRefusal::Final(failure), Phase::Unwritten) => self.await_earlier_attempts(failure, now, actions),
                 _ => self.answer_unavailable(actions),
             };
         }
-        match (refused, self.request.origin) {
-            (Refused::Finally(Failure::LowDisk), _) if self.may_hand_over() => self.hand_over(now, actions),
-            // A drained node takes no hints, although its disk has room.
-            (Refused::Finally(Failure::LowDisk), _) if self.is_drained && self.is_fallback() => {
-                self.answer_unavailable(actions);
-            }
-            (Refused::Finally(failure), _) => self.answer(Err(failure), actions),
-            // The sender of a forwarded write asks the next replica. A time-out tells it that it may also ask again.
-            (Refused::OnlyHere, Origin::Peer { .. }) => self.answer_unavailable(actions),
-            (Refused::ForTheMoment, Origin::Peer { .. }) => self.time_out(actions),
-            // A fallback coordinates only after all replicas were asked.
-            (Refused::OnlyHere, Origin::Client { .. }) if self.is_fallback() => self.answer_unavailable(actions),
-            (Refused::ForTheMoment, Origin::Client { .. }) if self.is_fallback() => {
-                self.forward(NodeList::new(), Stall::Seen, now, actions);
-            }
-            (Refused::OnlyHere, Origin::Client { .. }) => {
-                self.forward(self.other_coordinators(), Stall::None, now, actions);
-            }
-            (Refused::ForTheMoment, Origin::Client { .. }) => {
-                self.forward(self.other_coordinators(), Stall::Seen, now, actions);
-            }
+
+        // A forwarded write is never forwarded again. Its sender asks the next replica.
+        let is_forwarded = matches!(self.request.origin, Origin::Peer { .. });
+        match refusal {
+            StoreRefusal::Final(Failure::LowDisk) => self.on_low_disk(now, actions),
+            StoreRefusal::Final(failure) => self.answer(Err(failure), actions),
+
+            // A fallback coordinates only after all replicas were asked, so there is no other node to try.
+            StoreRefusal::OnlyHere if is_forwarded || self.is_fallback() => self.answer_unavailable(actions),
+            StoreRefusal::OnlyHere => self.forward(self.other_coordinators(), Stall::None, now, actions),
+
+            // A timeout tells the sender that it may also ask this node again.
+            StoreRefusal::Temporary if is_forwarded => self.time_out(actions),
+            // With no candidates, forwarding only pauses, and then begins the write again.
+            StoreRefusal::Temporary if self.is_fallback() => self.forward(NodeList::new(), Stall::Seen, now, actions),
+            StoreRefusal::Temporary => self.forward(self.other_coordinators(), Stall::Seen, now, actions),
         }
+    }
+
+    /// Handles a write that no node has begun, and for which this node's store reports that it has no room.
+    fn on_low_disk(&mut self, now: Now, actions: &mut Actions) {
+        if self.may_hand_over() {
+            return self.hand_over(now, actions);
+        }
+
+        // A drained node takes no hints, although its disk has room.
+        if self.is_drained && self.is_fallback() {
+            return self.answer_unavailable(actions);
+        }
+
+        self.answer(Err(Failure::LowDisk), actions);
     }
 }
 
-/// What a refusal of this node's store means for the write.
-enum Refused {
+/// What a refusal by this node's store means for the write.
+enum StoreRefusal {
     /// The client gets this failure.
-    Finally(Failure),
-    /// The copy is damaged, this node is not trusted to judge a condition, or the disk has failed. Another replica may do better.
+    Final(Failure),
+    /// This node's copy is damaged, it is not trusted for a condition, or the disk has failed. Another replica may
+    /// succeed.
     OnlyHere,
-    /// The disk was slow, the bucket is fenced, or this node has yet to learn its new generation.
-    ForTheMoment,
+    /// The disk was slow, the bucket is fenced, or this node has yet to learn the bucket's new generation.
+    Temporary,
 }
 
-impl Refused {
+impl StoreRefusal {
     fn of(error: StoreError) -> Self {
-        Self::Finally(match error {
+        match error {
             StoreError::TooManySiblings { count, max, context, citations } => {
-                Failure::TooManySiblings { count: u32::try_from(count).unwrap_or(u32::MAX), max, context, citations }
+                let count = u32::try_from(count).unwrap_or(u32::MAX);
+                Self::Final(Failure::TooManySiblings { count, max, context, citations })
             }
             StoreError::ConditionFailed { etag, context, citations } => {
-                Failure::ConditionFailed { etag, context, citations }
+                Self::Final(Failure::ConditionFailed { etag, context, citations })
             }
-            StoreError::IdempotencyKeyReused => Failure::IdempotencyKeyReused,
-            StoreError::OutcomeForgotten => Failure::OutcomeForgotten,
-            StoreError::Overtaken => Failure::Overtaken,
-            StoreError::Document(error) => Failure::Document(error),
-            // These two concern the node that the client has asked, so the client should know if no other replica steps in.
-            StoreError::LowDisk | StoreError::HintsFull | StoreError::Engine(EngineError::DiskFull) => Failure::LowDisk,
-            StoreError::Engine(EngineError::Busy) => Failure::Busy,
-            StoreError::GivenUp | StoreError::OtherGeneration => return Self::ForTheMoment,
-            _ => return Self::OnlyHere,
-        })
+            StoreError::IdempotencyKeyReused => Self::Final(Failure::IdempotencyKeyReused),
+            StoreError::OutcomeForgotten => Self::Final(Failure::OutcomeForgotten),
+            StoreError::Overtaken => Self::Final(Failure::Overtaken),
+            StoreError::Document(error) => Self::Final(Failure::Document(error)),
+
+            // A full disk and a full queue concern the node that the client has asked. So the client is told of them,
+            // unless another replica takes over.
+            StoreError::LowDisk | StoreError::HintsFull | StoreError::Engine(EngineError::DiskFull) => {
+                Self::Final(Failure::LowDisk)
+            }
+            StoreError::Engine(EngineError::Busy) => Self::Final(Failure::Busy),
+
+            StoreError::GivenUp | StoreError::OtherGeneration => Self::Temporary,
+            _ => Self::OnlyHere,
+        }
     }
 }

@@ -1,8 +1,12 @@
-//! The step between the read for a condition and its evaluation: the write waits for other evaluators of its key (C31).
-//! [`evaluators`](crate::evaluators) explains the rule.
+//! Makes a conditional write wait for other nodes that are evaluating a condition on the same key (C31).
 //!
-//! Mostly there is none, and the step sends no message. Otherwise the write asks each of them until it gives permission, and reads
-//! again. One that does not answer is left out, because a dead or frozen node must not hold up its successor.
+//! Normally all nodes send the conditional writes of a key to one replica, its *evaluator*. While that role moves, two
+//! replicas may both act as the evaluator. Each has read a quorum, so at least one has learnt of the other
+//! ([`evaluators`](crate::evaluators) explains how). This file is the step between that read and the evaluation.
+//!
+//! Usually there is no other evaluator, and the step sends no message. Otherwise the write asks each of them until it
+//! gives permission, and then reads again. An evaluator that does not reply is left out, because a dead or frozen node
+//! must not hold up its successor.
 
 use std::time::Duration;
 
@@ -10,7 +14,7 @@ use rondo_ring::view::NodeList;
 use rondo_ring::{ClusterVersion, Liveness, NodeId, Phase as MovePhase, View};
 use rondo_simulation::{mutant, reached};
 
-use super::kind::Reach;
+use super::kind::QuorumSize;
 use super::own_disk::OwnDisk;
 use super::{Phase, Task, Write};
 use crate::answer::Outcome;
@@ -27,19 +31,21 @@ use crate::{Action, Actions, Now};
 /// The other evaluators of the key, once the write has learnt of any.
 #[derive(Debug)]
 pub(super) struct OtherEvaluators {
+    /// The write's place in the order in which evaluators give way to each other.
     ticket: Ticket,
-    /// Those that have yet to give permission.
-    awaited: Vec<Question>,
-    /// Those that have given it, or are left out.
+    /// The evaluators that have yet to give permission.
+    awaited: Vec<AwaitedEvaluator>,
+    /// The evaluators that have given permission, or are left out.
     asked: NodeList,
-    /// When the write next checks on the awaited ones.
+    /// When the write next checks on the awaited evaluators.
     check_at: Now,
 }
 
-/// The last question to an evaluator.
+/// An evaluator whose permission the write still needs.
 #[derive(Clone, Copy, Debug)]
-struct Question {
-    to: NodeId,
+struct AwaitedEvaluator {
+    node: NodeId,
+    /// When the latest request for permission was sent.
     sent_at: Now,
     /// How long its reply may take.
     patience: Duration,
@@ -48,46 +54,59 @@ struct Question {
 }
 
 impl Write {
-    /// Whether the write and those of other evaluators wait for each other.
+    /// Whether this write and the writes of other evaluators wait for each other.
     pub(super) fn excludes_other_evaluators(&self) -> bool {
-        // Every site renews a TTL by itself, because that conflicts with no other write.
+        if mutant("ignores other evaluators") {
+            return false;
+        }
+
+        // Every site renews a TTL by itself, because a renewal conflicts with no other write.
         let is_local_renewal = self.request.stays_in_site() && self.request.change.renews();
-        let is_understood = self.plan.scope.view.cluster_version() >= ClusterVersion::EVALUATORS;
-        is_understood && !is_local_renewal && !mutant("ignores other evaluators")
+        let is_supported = self.plan.scope.view.cluster_version() >= ClusterVersion::EVALUATORS;
+        is_supported && !is_local_renewal
     }
 
     /// Coordinates the write, unless it has a condition that this node leaves to its successor.
     pub(super) fn coordinate_unless_stopping(&mut self, now: Now, actions: &mut Actions) {
-        let is_unwanted = self.request.locality.is_stopping && self.kind.is_conditional();
+        let is_condition_while_stopping = self.request.locality.is_stopping && self.kind.is_conditional();
 
-        // The write would not get permission. And after its read, the successor would take this node for one that is at work.
-        if is_unwanted && self.excludes_other_evaluators() && self.can_leave_to_successor() {
+        // This node would refuse the write permission after its read anyway. And that read would make the successor
+        // believe that this node is still an active evaluator.
+        if is_condition_while_stopping && self.excludes_other_evaluators() && self.can_leave_to_successor() {
             return self.hand_over(now, actions);
         }
         self.coordinate(now, actions);
     }
 
-    /// Goes on to the condition, now that this node's store holds what a majority holds.
+    /// Requests permission to evaluate the condition, now that this node's store holds what a majority holds. The
+    /// store evaluates it as part of the update.
     pub(super) fn evaluate(&mut self, actions: &mut Actions) {
         if !self.excludes_other_evaluators() {
             return self.update(actions);
         }
 
+        let asked = match self.other_evaluators.take() {
+            Some(others) => others.asked,
+            None => NodeList::new(),
+        };
         let evaluation = Evaluation {
             this: self.plan.this,
             token: self.request.key.token(),
             also_ask: self.evaluators_before_move(),
-            asked: self.other_evaluators.take().map(|others| others.asked).unwrap_or_default(),
+            asked,
             can_hand_over: self.can_leave_to_successor(),
         };
+
         let step = self.steps.open(self.plan.this, Task::RequestPermission);
         actions.push(Action::RequestPermission(step, Box::new(evaluation)));
     }
 
     /// The replicas that may still evaluate conditions against the old replicas of a partition that has just moved.
+    /// They are always asked, because a read may not reveal them:
     ///
-    /// 1. The partition moves from A, X and Y to B, X and Y. A does not know that reads have switched, and reads A and X.
-    /// 2. B reads B and Y, so no replica tells it of A.
+    /// 1. The partition moves from A, X and Y to B, X and Y.
+    /// 2. A does not know yet that the new replicas serve reads, and reads from A and X.
+    /// 3. B reads from B and Y, so no replica tells it of A.
     fn evaluators_before_move(&self) -> NodeList {
         if self.plan.phase != MovePhase::Filled {
             return NodeList::new();
@@ -97,15 +116,17 @@ impl Write {
 
     /// Whether another replica could evaluate the condition if this node stopped.
     fn can_leave_to_successor(&self) -> bool {
-        // The others have declined the write, or one of them may have begun it.
+        // The other replicas have already declined the write, or one of them may have begun it.
         if self.own_disk == OwnDisk::Avoided || self.outcome() == Outcome::Unknown {
             return false;
         }
 
-        // One other replica alone is no majority.
-        self.plan.read_set.iter().filter(|replica| self.may_coordinate(replica.node)).count() > 2
+        // The count includes this node, and one other replica alone is no majority.
+        let candidates = self.plan.read_set.iter().filter(|replica| self.may_coordinate(replica.node)).count();
+        candidates > 2
     }
 
+    /// Handles this node's decision on whether the write may evaluate its condition.
     pub(super) fn on_permission(&mut self, permission: Permission, now: Now, actions: &mut Actions) {
         if self.is_answered {
             return self.fail_here(actions);
@@ -123,35 +144,36 @@ impl Write {
 
         let mut others = OtherEvaluators { ticket, awaited: Vec::new(), asked: NodeList::new(), check_at: now };
         for &evaluator in evaluators {
-            // With regional conditions, a write waits for no other site (C19).
+            // If each region evaluates conditions by itself, a write waits for no other site (C19).
             if self.request.stays_in_site() && !self.plan.quorum.counts(evaluator.node) {
                 others.asked.push(evaluator.node);
             } else {
-                others.awaited.push(self.first_question(evaluator, now));
+                others.awaited.push(self.begin_waiting_for(evaluator, now));
             }
         }
 
         let is_waiting = !others.awaited.is_empty();
         self.other_evaluators = Some(Box::new(others));
         if is_waiting {
-            self.send_questions(now, actions);
+            self.send_permission_requests(now, actions);
         } else {
             self.evaluate(actions);
         }
     }
 
-    fn first_question(&self, Evaluator { node, idle }: Evaluator, now: Now) -> Question {
+    /// Decides how long the write waits for an evaluator.
+    fn begin_waiting_for(&self, Evaluator { node, idle }: Evaluator, now: Now) -> AwaitedEvaluator {
         let view = &self.plan.scope.view;
 
-        // A node that has only just read the key is probably at work, whatever this node believes:
+        // A node that has only just read the key is probably active, even if this node cannot reach it:
         //
         // 1. A has restarted, and evaluates conditions again.
-        // 2. B has failed to connect to A a moment ago, so its question fails at once, or waits for a handshake.
-        // 3. If B went on now, it would miss the write that A is about to make.
-        let at_work_for = self.timers.reaching(view.distance(node)).retry_pause();
-        let awaited_until = now + at_work_for.saturating_sub(idle);
+        // 2. B has failed to connect to A a moment ago, so its request fails at once, or waits for a handshake.
+        // 3. If B continued now, it would miss the write that A is about to make.
+        let active_for = self.timers.reaching(view.distance(node)).retry_pause();
+        let awaited_until = now + active_for.saturating_sub(idle);
 
-        Question { to: node, sent_at: now, patience: patience_with(node, view, &self.timers), awaited_until }
+        AwaitedEvaluator { node, sent_at: now, patience: patience_with(node, view, &self.timers), awaited_until }
     }
 
     /// Whether the write is waiting for the permission of another evaluator.
@@ -160,45 +182,47 @@ impl Write {
     }
 
     pub(super) fn on_evaluators_wake(&mut self, now: Now, actions: &mut Actions) {
-        // A late wake-up means that this node was stopped or starved. A reply may be here already, unread, so that time does not count.
+        // A late wake-up means that this node was stopped or starved. A reply may have arrived and still be unread, so
+        // the lost time does not count against the evaluators.
         if let Some(others) = &mut self.other_evaluators {
             let lost = now.saturating_sub(others.check_at);
-            for question in &mut others.awaited {
-                question.sent_at += lost;
+            for evaluator in &mut others.awaited {
+                evaluator.sent_at += lost;
             }
         }
 
         self.leave_out_silent_evaluators(now, actions);
         if self.awaits_evaluators() {
-            self.send_questions(now, actions);
+            self.send_permission_requests(now, actions);
         }
     }
 
-    /// Sends a question to each awaited evaluator that has none.
-    fn send_questions(&mut self, now: Now, actions: &mut Actions) {
-        // The store would refuse a forwarded write that is this late. Its sender should learn that now, and may ask again.
+    /// Asks each awaited evaluator for permission, unless a request to it is still outstanding.
+    fn send_permission_requests(&mut self, now: Now, actions: &mut Actions) {
+        // The store would refuse a forwarded write that is this late. Its sender should learn that now, and may ask
+        // again.
         if now > self.begin_until() {
             self.fail_here(actions);
             return self.time_out(actions);
         }
 
         let Some(others) = &mut self.other_evaluators else { return };
-        for question in &mut others.awaited {
-            if self.steps.awaits(question.to, Task::AskEvaluator) {
+        for evaluator in &mut others.awaited {
+            if self.steps.awaits(evaluator.node, Task::AskEvaluator) {
                 continue;
             }
-            question.sent_at = now;
+            evaluator.sent_at = now;
 
-            let step = self.steps.open(question.to, Task::AskEvaluator);
+            let step = self.steps.open(evaluator.node, Task::AskEvaluator);
             let request = ReplicaRequest::MayEvaluate { key: self.request.key.clone(), ticket: others.ticket };
-            actions.push(Action::Send { step, to: question.to, request, deadline: self.request.deadline });
+            actions.push(Action::Send { step, to: evaluator.node, request, deadline: self.request.deadline });
         }
 
         others.check_at = now + STALL_CHECK_INTERVAL;
         actions.push(Action::WakeAt(others.check_at.min(self.request.deadline)));
     }
 
-    /// Handles the reply of an evaluator. After an error, the question is repeated only while the node seems to be at work.
+    /// Handles the reply of an evaluator. One that is still awaited afterwards is asked again at the next wake-up.
     pub(super) fn on_evaluator_reply(
         &mut self,
         from: NodeId,
@@ -207,12 +231,13 @@ impl Write {
         actions: &mut Actions,
     ) {
         let Some(others) = &self.other_evaluators else { return };
-        let Some(question) = others.awaited.iter().find(|question| question.to == from) else { return };
+        let Some(evaluator) = others.awaited.iter().find(|evaluator| evaluator.node == from) else { return };
 
         match result {
             Ok(ReplicaReply::MayEvaluate(true)) => self.stop_waiting_for(from, now, actions),
             Ok(ReplicaReply::MayEvaluate(false)) => reached("other evaluators waited for"),
-            _ if now < question.awaited_until => {}
+            // After an error, the request is repeated only while the node is presumed to be active.
+            _ if now < evaluator.awaited_until => {}
             _ => {
                 tracing::debug!(key = ?self.request.key, node = %from, "the previous evaluator cannot be reached");
                 self.stop_waiting_for(from, now, actions);
@@ -225,9 +250,14 @@ impl Write {
         let Some(others) = &self.other_evaluators else { return };
 
         let mut silent = NodeList::new();
-        for Question { to, sent_at, patience, awaited_until } in others.awaited.iter().copied() {
-            if self.steps.awaits(to, Task::AskEvaluator) && now >= awaited_until.max(sent_at + patience) {
-                silent.push(to);
+        for evaluator in &others.awaited {
+            if !self.steps.awaits(evaluator.node, Task::AskEvaluator) {
+                continue;
+            }
+
+            let reply_due_at = evaluator.sent_at + evaluator.patience;
+            if now >= reply_due_at && now >= evaluator.awaited_until {
+                silent.push(evaluator.node);
             }
         }
 
@@ -238,20 +268,21 @@ impl Write {
         }
     }
 
-    /// Takes from the newest view which of the awaited evaluators have stalled.
+    /// Adjusts the timeouts of the awaited evaluators to the newest view, which tells whether they have stalled.
     pub(super) fn notice_stalled_evaluators(&mut self, view: &View) {
         let Some(others) = &mut self.other_evaluators else { return };
-        for question in &mut others.awaited {
-            question.patience = patience_with(question.to, view, &self.timers);
+        for evaluator in &mut others.awaited {
+            evaluator.patience = patience_with(evaluator.node, view, &self.timers);
         }
     }
 
+    /// Records that an evaluator has given permission or is left out. After the last one, the write reads again.
     fn stop_waiting_for(&mut self, node: NodeId, now: Now, actions: &mut Actions) {
         if !self.awaits_evaluators() {
             return;
         }
         let Some(others) = &mut self.other_evaluators else { return };
-        let Some(index) = others.awaited.iter().position(|question| question.to == node) else { return };
+        let Some(index) = others.awaited.iter().position(|evaluator| evaluator.node == node) else { return };
 
         others.awaited.remove(index);
         others.asked.push(node);
@@ -259,13 +290,14 @@ impl Write {
             return;
         }
 
-        // Their writes may have reached a majority since this one has read.
+        // The writes of the other evaluators may have reached a majority since this write has read the key.
         self.steps.close_all(Task::AskEvaluator);
         self.wake_at_deadline(actions);
         self.read_for_condition(now, actions);
     }
 
-    /// Whether other evaluators of the key still have to wait for this write. The driver keeps its ticket for that long.
+    /// Whether other evaluators of the key still have to wait for this write. The driver keeps its ticket for that
+    /// long.
     pub fn is_evaluating(&self) -> bool {
         match self.phase {
             Phase::Unwritten | Phase::Forwarding(_) => false,
@@ -278,9 +310,10 @@ impl Write {
         self.is_answered && self.plan.quorum.decision() != Decision::Satisfied
     }
 
-    /// Whether every read for a condition finds the version from now on. With a low W, that is later than the client's response.
+    /// Whether every read for a condition finds the version from now on. With a low W, that happens only after the
+    /// client is answered.
     fn is_seen_by_next_evaluator(&self) -> bool {
-        if self.kind.needs_majority && self.kind.reach == Reach::Majority {
+        if self.kind.needs_majority && self.kind.quorum_size == QuorumSize::Majority {
             return self.is_answered;
         }
 
@@ -294,10 +327,12 @@ impl Write {
 fn patience_with(node: NodeId, view: &View, timers: &Timers) -> Duration {
     let timers = timers.reaching(view.distance(node));
 
-    // Such a node is still asked, because it may have just started, and this node may be the last to notice.
+    // A node that seems to be gone is still asked briefly. It may have just started, and this node may be the last to
+    // notice.
     if view.is_silent(node) || liveness(view, node) == Liveness::Down {
         return STALL_CHECK_INTERVAL + 2 * view.distance(node);
     }
+
     if view.is_stalled(node) {
         return timers.late_after(view);
     }

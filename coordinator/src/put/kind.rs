@@ -1,7 +1,12 @@
-//! What kind of write this is. The table at the top of `put.rs` lists the kinds.
+//! Classifies a write: whether it reads a quorum first, what it does with concurrent versions, and whether it is safe
+//! to send to a second coordinator. The table at the top of `put.rs` summarises the result.
 //!
-//! The kind follows from the request and the replicas. So it is decided when the write starts, and again only if the write comes back
-//! from forwarding, or if its replicas change.
+//! The kind follows from the request and the replicas. It is decided when the write starts, and again only if the write
+//! comes back from forwarding or its replicas change.
+//!
+//! A *concurrent version* is a version that another replica holds and that the coordinator lacks. An *attempt* is one
+//! coordinator's try at a request. A request has several attempts if its client retries, or if it is forwarded to a
+//! second replica because the first one is silent.
 
 use rondo_ring::ClusterVersion;
 use rondo_simulation::mutant;
@@ -9,7 +14,7 @@ use rondo_storage::store::{BlindPut, Change};
 use rondo_storage::versions::document::Action as DocumentAction;
 use rondo_storage::versions::{Conflict, Metadata};
 
-use super::additions::Identity;
+use super::additions::RequestIdentity;
 use super::{Origin, WriteRequest};
 use crate::Now;
 use crate::bucket::QuorumKind;
@@ -19,48 +24,49 @@ use crate::sites::shares_its_mark;
 
 /// The decisions that steer a write.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Kind {
-    pub(super) reach: Reach,
-    /// Whether W is a strict majority, of all replicas or of those in the client's site. Only then does the write meet every write
-    /// that was acknowledged before it.
+pub(super) struct WriteKind {
+    pub(super) quorum_size: QuorumSize,
+    /// Whether W is a strict majority, of all replicas or of those in the client's site. Only then does the write's
+    /// quorum overlap the quorum of every write that was acknowledged before it.
     pub(super) needs_majority: bool,
     pub(super) first_read: FirstRead,
     pub(super) concurrent_versions: ConcurrentVersions,
-    pub(super) mark: Mark,
+    pub(super) mark: OverwriteMark,
     /// Whether two replicas may both carry out the write.
     pub(super) is_repeatable: bool,
     /// Whether a forwarded write may still begin after its sender has turned to another replica.
     pub(super) may_begin_late: bool,
 }
 
-/// How many of the replicas W is.
+/// How W compares with the number of replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reach {
-    /// Half of them at most.
+pub(super) enum QuorumSize {
+    /// At most half of the replicas.
     Minority,
-    /// Most of those in the client's site, but half of all at most.
-    Site,
-    /// Most of them.
+    /// A majority of the replicas in the client's site, but at most half of all replicas.
+    SiteMajority,
+    /// A majority of all replicas.
     Majority,
 }
 
 /// What the coordinator reads before it writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FirstRead {
-    /// Nothing, unless its store asks for it.
+    /// Nothing, unless its store asks for a read.
     None,
     /// A quorum. The store gets the result together with the write.
     Quorum,
-    /// A quorum. The store merges the result, and then judges the condition. All nodes choose the same coordinator (C13).
+    /// A quorum. The store merges the result, and then evaluates the condition. All nodes choose the same coordinator
+    /// for such a write (C13).
     ForCondition,
 }
 
-/// What becomes of the *rivals* of the write: versions that another replica holds, and that the coordinator lacks.
+/// What becomes of the versions that another replica holds and that the coordinator lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ConcurrentVersions {
-    /// They stay beside the write, and its answer counts them.
+    /// They stay as siblings of the write, and the response counts them.
     Siblings,
-    /// They are edits of the same document, and merge with it.
+    /// They are edits of the same document, and merge with the write.
     Merged,
     /// The first read finds all that were acknowledged before the write began, and the write replaces those.
     ReplacedAfterRead,
@@ -68,38 +74,51 @@ pub(super) enum ConcurrentVersions {
     ReplacedInSecondRound,
 }
 
-/// Whether the version hides concurrent ones with the same mark from readers, and is hidden by them (C16).
+/// Whether the version is marked as a plain overwrite. Of concurrent versions with the same mark, readers see only the
+/// latest, so that blind PUTs do not conflict (C16).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mark {
+pub(super) enum OverwriteMark {
     None,
-    /// It is a plain overwrite.
+    /// A plain overwrite.
     Overwrite,
-    /// It is a plain overwrite that only the client's site has to take (V8).
+    /// A plain overwrite that only the client's site has to acknowledge. It hides only overwrites from that site (V8).
     OverwriteOfSite,
 }
 
-impl Kind {
-    pub(super) fn of(request: &WriteRequest, identity: &Identity, plan: &Plan) -> Self {
-        let (change, version) = (&request.change, plan.scope.view.cluster_version());
-        let reach = Reach::of(request.w, plan);
-        let needs_majority = request.quorum == QuorumKind::Strict && reach != Reach::Minority;
-        // A client that asks for W=1 wants to wait for no other replica.
-        let reads_first =
-            wants_read(request, identity) && plan.quorum.required() > 1 && !mutant("repeats without reading");
-        let first_read = match (&change.condition, reads_first) {
-            (Some(_), _) => FirstRead::ForCondition,
-            (None, true) => FirstRead::Quorum,
-            (None, false) => FirstRead::None,
+impl WriteKind {
+    pub(super) fn of(request: &WriteRequest, identity: &RequestIdentity, plan: &Plan) -> Self {
+        let change = &request.change;
+        let quorum_size = QuorumSize::of(request.w, plan);
+        let needs_majority = request.quorum == QuorumKind::Strict && quorum_size != QuorumSize::Minority;
+
+        let reads_first = reads_first(request, identity, plan);
+        let first_read = if change.condition.is_some() {
+            FirstRead::ForCondition
+        } else if reads_first {
+            FirstRead::Quorum
+        } else {
+            FirstRead::None
         };
         let concurrent_versions = ConcurrentVersions::of(change, first_read);
-        // Only a read or a second round with a majority puts the write after all that were acknowledged before. With W=1, a PUT on
-        // one side of a network partition could hide a later one of the other side.
-        let may_hide = needs_majority || mutant("overwrites without a majority");
-        let mark = if may_hide { Mark::of(change, concurrent_versions, reach, plan) } else { Mark::None };
-        let finds_receipts = reads_first && needs_majority && version >= ClusterVersion::EXACT_WRITES;
+
+        // Only a read or a second round at a majority orders the write after all writes that were acknowledged before.
+        // With W=1, a PUT on one side of a network partition could hide a later PUT from the other side.
+        let mut may_hide = needs_majority;
+        if mutant("overwrites without a majority") {
+            may_hide = true;
+        }
+        let mark = if may_hide {
+            OverwriteMark::of(change, concurrent_versions, quorum_size, plan)
+        } else {
+            OverwriteMark::None
+        };
+
+        let has_receipts = plan.scope.view.cluster_version() >= ClusterVersion::EXACT_WRITES;
+        let finds_receipts = reads_first && needs_majority && has_receipts;
         let may_begin_late = finds_receipts && is_stopped_by_receipt(change);
+
         Self {
-            reach,
+            quorum_size,
             needs_majority,
             first_read,
             concurrent_versions,
@@ -109,10 +128,12 @@ impl Kind {
         }
     }
 
-    /// Whether a short time to begin does no harm. Without a majority, a late write would skip its second round and leave siblings.
+    /// Whether the write can be forwarded as a *brief attempt*, which gives its coordinator very little time to begin.
     pub(super) fn suits_brief_attempt(&self) -> bool {
-        self.is_repeatable
-            && (self.needs_majority || self.concurrent_versions != ConcurrentVersions::ReplacedInSecondRound)
+        // Without a majority, a write that has run out of time would skip its second round and leave siblings.
+        let would_leave_siblings =
+            !self.needs_majority && self.concurrent_versions == ConcurrentVersions::ReplacedInSecondRound;
+        self.is_repeatable && !would_leave_siblings
     }
 
     pub(super) fn is_conditional(&self) -> bool {
@@ -120,12 +141,12 @@ impl Kind {
     }
 }
 
-impl Reach {
+impl QuorumSize {
     fn of(w: ConsistencyLevel, plan: &Plan) -> Self {
         if usize::from(plan.quorum.required()) > plan.read_set.len() / 2 {
             Self::Majority
         } else if w == ConsistencyLevel::LocalQuorum {
-            Self::Site
+            Self::SiteMajority
         } else {
             Self::Minority
         }
@@ -134,83 +155,151 @@ impl Reach {
 
 impl ConcurrentVersions {
     fn of(change: &Change, first_read: FirstRead) -> Self {
-        let is_blind = change.context.is_none() && (change.value.is_none() || change.blind == BlindPut::Overwrite);
-        let replaces_unseen = is_blind || change.conflict == Conflict::Lww;
+        if change.edit.is_some() {
+            return Self::Merged;
+        }
+
+        let is_delete = change.value.is_none();
+        let is_blind_overwrite = change.context.is_none() && (is_delete || change.blind == BlindPut::Overwrite);
+        let replaces_unseen = is_blind_overwrite || change.conflict == Conflict::Lww;
+        if !replaces_unseen {
+            return Self::Siblings;
+        }
+
         match first_read {
-            _ if change.edit.is_some() => Self::Merged,
-            FirstRead::Quorum if replaces_unseen => Self::ReplacedAfterRead,
-            FirstRead::None if replaces_unseen => Self::ReplacedInSecondRound,
-            FirstRead::None | FirstRead::Quorum | FirstRead::ForCondition => Self::Siblings,
+            FirstRead::Quorum => Self::ReplacedAfterRead,
+            FirstRead::None => Self::ReplacedInSecondRound,
+            FirstRead::ForCondition => Self::Siblings,
         }
     }
 }
 
-impl Mark {
-    fn of(change: &Change, concurrent_versions: ConcurrentVersions, reach: Reach, plan: &Plan) -> Self {
-        let (view, version) = (&plan.scope.view, plan.scope.view.cluster_version());
+impl OverwriteMark {
+    fn of(change: &Change, concurrent_versions: ConcurrentVersions, quorum_size: QuorumSize, plan: &Plan) -> Self {
+        if mutant("shows every overwrite") {
+            return Self::None;
+        }
+
         let replaces_concurrent_versions = matches!(
             concurrent_versions,
             ConcurrentVersions::ReplacedAfterRead | ConcurrentVersions::ReplacedInSecondRound
         );
-        // Readers never get a tombstone, and with last writer wins they get one version anyway.
-        let could_be_sibling = change.value.is_some() && change.conflict == Conflict::Siblings;
-        if !replaces_concurrent_versions || !could_be_sibling || mutant("shows every overwrite") {
+        if !replaces_concurrent_versions {
             return Self::None;
         }
-        match reach {
-            // The mark would hide the concurrent overwrites of the other site, whose clients expect siblings.
-            Reach::Site if shares_its_mark(view.topology(), plan.scope.entry) => Self::None,
-            Reach::Site if version >= ClusterVersion::REGIONS && !mutant("marks no local overwrite") => {
-                Self::OverwriteOfSite
-            }
-            // Without its site, the mark would hide the overwrites of other sites, which this write has not looked for.
-            Reach::Site => Self::None,
-            _ if version >= ClusterVersion::OVERWRITES => Self::Overwrite,
-            _ => Self::None,
+
+        // Readers never get a tombstone, and with last writer wins they get one version anyway.
+        let could_be_sibling = change.value.is_some() && change.conflict == Conflict::Siblings;
+        if !could_be_sibling {
+            return Self::None;
         }
+
+        if quorum_size == QuorumSize::SiteMajority {
+            return Self::for_local_write(plan);
+        }
+        if plan.scope.view.cluster_version() >= ClusterVersion::OVERWRITES { Self::Overwrite } else { Self::None }
+    }
+
+    /// The mark of a plain overwrite that waits only for the client's site.
+    fn for_local_write(plan: &Plan) -> Self {
+        let view = &plan.scope.view;
+
+        // A mark identifies its site by a short hash. If another site has the same hash, the mark would hide the
+        // concurrent overwrites from that site, whose clients expect siblings.
+        if shares_its_mark(view.topology(), plan.scope.entry) {
+            return Self::None;
+        }
+
+        // An older cluster has no marks with a site. A mark without one would hide the overwrites from other sites,
+        // which this write has not looked for.
+        if view.cluster_version() < ClusterVersion::REGIONS {
+            return Self::None;
+        }
+
+        if mutant("marks no local overwrite") {
+            return Self::None;
+        }
+        Self::OverwriteOfSite
     }
 }
 
-/// Whether the result of the write depends on what other replicas hold.
-fn wants_read(request: &WriteRequest, identity: &Identity) -> bool {
-    // An edit writes what it finds: the fields to replace, the TTL, a sum.
-    may_have_duplicate(request.origin, identity) || request.change.edit.is_some() && !mutant("edits without reading")
+/// Whether the write reads a quorum first, even if it has no condition.
+fn reads_first(request: &WriteRequest, identity: &RequestIdentity, plan: &Plan) -> bool {
+    if mutant("repeats without reading") {
+        return false;
+    }
+
+    // A client that asks for W=1 does not want to wait for any other replica.
+    if plan.quorum.required() <= 1 {
+        return false;
+    }
+    if may_have_duplicate(request.origin, identity) {
+        return true;
+    }
+
+    if mutant("edits without reading") {
+        return false;
+    }
+
+    // The result of an edit depends on the current document: the fields to replace, the TTL, or a sum.
+    request.change.edit.is_some()
 }
 
-/// Whether another replica may have carried out the same request (C17).
+/// Whether another replica may have carried out the same request. Such a write has to read a quorum first (C17):
 ///
-/// Replica A writes x for a client, and the answer is lost. A second client reads x and replaces it with y. Then the request reaches
-/// replica B, which has missed both. Unless B reads the receipt of x from a quorum, it writes x again, and y is gone.
-fn may_have_duplicate(origin: Origin, identity: &Identity) -> bool {
+/// 1. Replica A writes x for Ann, and the response is lost.
+/// 2. Bob reads x and replaces it with y.
+/// 3. Ann's request reaches replica B, which has missed both writes.
+/// 4. Unless B reads the receipt of x from a quorum, it writes x again, and y is lost.
+fn may_have_duplicate(origin: Origin, identity: &RequestIdentity) -> bool {
+    // A request without an id was neither retried nor forwarded.
+    if identity.write_id == 0 {
+        return false;
+    }
+
+    // A client may send an `Idempotency-Key` again without marking the request as a retry.
+    if Metadata::is_chosen_by_client(identity.write_id) {
+        return true;
+    }
+    if identity.is_repeated {
+        return true;
+    }
+
     match origin {
-        // The request has no name, so it was neither repeated nor forwarded.
-        _ if identity.write_id == 0 => false,
-        // A client may send an `Idempotency-Key` again without saying so.
-        _ if Metadata::is_chosen_by_client(identity.write_id) => true,
-        _ if identity.is_repeated => true,
-        // The sender has asked another replica before. Below cluster version 8, only this says so.
+        // The sender has asked another replica before. Below cluster version 8, there is no other sign of that.
         Origin::Peer { exclusive_until: Now::ZERO, .. } => true,
-        // This is the first attempt, and its time limit ensures that no other one comes before it. That saves a round trip.
+        // This is the first attempt, and its time limit ensures that no other attempt overtakes it. Skipping the read
+        // saves a round trip.
         Origin::Peer { .. } | Origin::Client { .. } => false,
     }
 }
 
-/// Whether this attempt does nothing if it finds the receipt of another one. It then needs no time limit.
+/// Whether this attempt does nothing if it finds the receipt of another attempt. It then needs no time limit to begin.
 ///
-/// With the limit, a read that takes longer than the forwarding node waits would fail the write on one replica after the other.
+/// With the limit, a read that takes longer than the forwarding node waits would make the write fail on one replica
+/// after the other.
 fn is_stopped_by_receipt(change: &Change) -> bool {
-    match change.request_id() {
-        None => false,
-        // A client renews a lock, gets its answer from a second replica, and shortens the TTL. If the first replica began only
-        // now, it would renew again in spite of the receipt, and undo that.
-        Some(_) if change.may_renew_again() => false,
-        Some(id) => Metadata::is_chosen_by_client(id) || change.edit.is_some(),
+    let Some(id) = change.request_id() else { return false };
+
+    // A receipt does not stop every renewal:
+    //
+    // 1. A client renews a lock. The first replica is slow, so a second replica answers.
+    // 2. The client shortens the TTL.
+    // 3. If the first replica began now, it would renew again in spite of the receipt, and undo step 2.
+    if change.may_renew_again() {
+        return false;
     }
+
+    Metadata::is_chosen_by_client(id) || change.edit.is_some()
 }
 
-/// Two attempts to write a value leave one version. Two of an increment would count twice, unless it has an `Idempotency-Key`.
+/// Whether two attempts have the effect of one. Two attempts to write a value leave one version. But an increment would
+/// count twice, unless it has an `Idempotency-Key`.
 fn is_repeatable(change: &Change) -> bool {
-    !is_increment(change) || Metadata::is_chosen_by_client(change.metadata.write_id) || mutant("repeats increments")
+    if mutant("repeats increments") {
+        return true;
+    }
+    !is_increment(change) || Metadata::is_chosen_by_client(change.metadata.write_id)
 }
 
 pub(super) fn is_increment(change: &Change) -> bool {

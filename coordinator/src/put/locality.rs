@@ -1,25 +1,28 @@
-//! Writes with `local-quorum` or `each-quorum` (C19, docs/decisions/0083-local-quorums.md).
+//! Writes with `local-quorum` or `each-quorum` (docs/decisions/0083-local-quorums.md).
 //!
-//! Any two majorities of one site share a replica, so its clients get all that majorities give. But another site goes on at the same
-//! time. So a local write hides only overwrites of its own site, and its store does not take what it has read for a quorum.
+//! A *local write* waits only for a majority of the replicas in the site of the node that the client has asked (C19).
+//! Any two majorities of one site share a replica, so the clients of that site get the usual guarantees of a majority.
+//! But other sites accept writes at the same time. So a local write hides only overwrites from its own site, and its
+//! store must not treat what the write has read as a majority of all replicas.
 
 use rondo_ring::{NodeId, View};
 use rondo_simulation::mutant;
 
-use super::kind::Reach;
+use super::kind::QuorumSize;
 use super::{Write, WriteRequest};
 use crate::bucket::Conditions;
 use crate::consistency_level::ConsistencyLevel;
 use crate::plan::Purpose;
 
-/// What decides where a write is coordinated. It does not travel: each node that gets the write fills it in.
+/// What decides where a write is coordinated. It is not sent with a forwarded write: each node fills it in for itself.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Locality {
-    /// The node that the client has asked, if that is another one.
+    /// The node that the client has asked, if that is not this node.
     pub forwarded_by: Option<NodeId>,
-    /// The property of the bucket.
+    /// The bucket property that says whether each region evaluates conditions by itself.
     pub conditions: Conditions,
-    /// Whether the write goes to the judge of its key even without a condition, so that it cannot race with one that has one.
+    /// Whether the write goes to the evaluator of its key even without a condition, so that it cannot race with a
+    /// conditional write.
     pub is_serial: bool,
     /// Whether this node is about to stop, and leaves conditions to the other replicas.
     pub is_stopping: bool,
@@ -27,30 +30,48 @@ pub struct Locality {
 
 impl Locality {
     /// The node that the client has asked.
-    pub(super) fn entry(self, view: &View) -> NodeId {
-        self.forwarded_by.filter(|_| !mutant("counts in the site of the judge")).unwrap_or(view.this())
+    pub(super) fn entry_node(self, view: &View) -> NodeId {
+        if mutant("counts in the site of the judge") {
+            return view.this();
+        }
+        self.forwarded_by.unwrap_or(view.this())
     }
 }
 
 impl WriteRequest {
-    /// Whether the write asks only the client's site. A new TTL conflicts with no other, so it needs no common judge.
+    /// Whether the write waits only for replicas in the client's site.
     pub(super) fn stays_in_site(&self) -> bool {
-        let may_stay = self.change.condition.is_none()
-            || self.change.renews() && !mutant("renews at the common judge")
-            || self.locality.conditions == Conditions::Regional;
-        self.w == ConsistencyLevel::LocalQuorum && may_stay
+        if self.w != ConsistencyLevel::LocalQuorum {
+            return false;
+        }
+        if self.change.condition.is_none() || self.locality.conditions == Conditions::Regional {
+            return true;
+        }
+
+        if mutant("renews at the common judge") {
+            return false;
+        }
+
+        // Any other condition needs one evaluator for all sites, except that of a renewal: a new TTL conflicts with no
+        // other TTL.
+        self.change.renews()
     }
 }
 
 impl Write {
-    /// Whether the store has asked for a majority of all replicas, because a key of a local write is full. A version that has expired
-    /// in this site may have been renewed in another one, so only such a majority can make room. The write can do without it.
+    /// Whether the store has asked for a read of a majority of all replicas, because the key of a local write is full.
+    ///
+    /// A version that has expired in this site may have been renewed in another one, so only such a majority allows the
+    /// store to remove it. The write continues even if that read fails.
     pub(super) fn asks_for_room(&self) -> bool {
+        let is_local_write = self.kind.quorum_size == QuorumSize::SiteMajority;
         let is_plain_value = self.request.change.edit.is_none() && !self.kind.is_conditional();
-        self.kind.reach == Reach::Site && is_plain_value && self.instructions.findings.is_final
+        let has_store_asked = self.instructions.findings.is_final;
+        is_local_write && is_plain_value && has_store_asked
     }
 
-    /// The votes of a read before the write. They meet every earlier write with the same W from the same site.
+    /// The quorum for the read before the write. It overlaps the quorum of every earlier write with the same W from the
+    /// same site.
     pub(super) fn votes_to_read(&self) -> Purpose {
         if self.request.stays_in_site() && !self.asks_for_room() {
             Purpose::Read(ConsistencyLevel::LocalQuorum)
@@ -61,8 +82,9 @@ impl Write {
         }
     }
 
-    /// Whether that read is no majority of all replicas. The store must not take it for one.
+    /// Whether the read before the write covers a majority of the client's site, but no majority of all replicas.
     pub(super) fn reads_only_its_site(&self) -> bool {
-        self.kind.reach == Reach::Site && matches!(self.votes_to_read(), Purpose::Read(ConsistencyLevel::LocalQuorum))
+        self.kind.quorum_size == QuorumSize::SiteMajority
+            && matches!(self.votes_to_read(), Purpose::Read(ConsistencyLevel::LocalQuorum))
     }
 }

@@ -1,22 +1,21 @@
-//! Writes whose partition changes hands meanwhile.
+//! Lets a write continue when its partition moves to other replicas while it runs (C15).
 //!
-//! A replica refuses an operation that was planned for other replicas than its partition has now, and names the present
-//! ones. The write then goes on with those (C15). Acknowledgements of replicas that stay remain valid. All other
-//! replicas are asked, or asked again. This costs one round trip.
+//! Every operation carries the epoch for which it was planned. A replica refuses an operation that was planned for an
+//! outdated set of replicas, and names the current ones. The write then continues with those. Acknowledgements from
+//! replicas that stay remain valid. All other replicas are asked, or asked again, which costs one round trip.
 //!
-//! If this node's own store refuses the write, it has not begun, so it begins anew: here, or at one of the present replicas.
-//! Once the write is stored here, this node coordinates it to the end, even if it is no replica any more. Another
-//! coordinator would give the write a second dot (C1).
+//! If this node's own store refuses the write, nothing is stored yet. So the write begins again, here or at one of the
+//! current replicas. But once the write is stored here, this node coordinates it to the end, even if it is no longer a
+//! replica. Another coordinator would give the write a second dot (C1).
 
-use rondo_ring::view::NodeList;
-use rondo_ring::{Epoch, FirstN, Phase as MovePhase};
+use rondo_ring::{Epoch, FirstN, NodeId, Phase as MovePhase};
 use rondo_storage::store::StoreError;
 
-use super::phase::{Here, Round};
-use super::{Phase, Step, Task, Write};
+use super::phase::{LocalCommit, Round};
+use super::{OpenStep, Phase, Task, Write};
 use crate::answer::Outcome;
 use crate::message::MovedReplicas;
-use crate::plan::{Fallbacks, Plan, PlannedReplica, Purpose};
+use crate::plan::{Fallbacks, Plan, Purpose};
 use crate::{Actions, Now};
 
 impl Write {
@@ -26,87 +25,99 @@ impl Write {
         self.plan.epoch
     }
 
-    /// Handles the refusal of this node's own store.
-    pub(super) fn on_moved_here(&mut self, step: Step, replicas: &MovedReplicas, now: Now, actions: &mut Actions) {
-        if self.follow(replicas, now, actions) {
-            self.repeat_here(now, actions);
-        } else if replicas.since <= self.plan.epoch && !self.is_answered {
-            // Another replica has told this node that it is one, and its own store is the last to learn that.
-            self.schedule_retry(step, now, actions);
-        } else if step.task == Task::Merge {
-            self.on_committed(false, now, actions);
+    /// Handles an operation that this node's own store has refused because the partition has other replicas.
+    pub(super) fn on_moved_here(&mut self, step: OpenStep, replicas: &MovedReplicas, now: Now, actions: &mut Actions) {
+        let can_repeat = self.follow(replicas, now, actions);
+        if can_repeat {
+            return self.repeat_here(now, actions);
+        }
+
+        // The write has learnt from another node that this node is a replica, but this node's store does not know yet.
+        let is_store_behind = replicas.since <= self.plan.epoch;
+        if is_store_behind && !self.is_answered {
+            return self.schedule_retry(step, now, actions);
+        }
+
+        if step.task == Task::Merge {
+            self.on_commit_failed(now, actions);
         } else {
             self.on_store_error(StoreError::Moved, now, actions);
         }
     }
 
-    /// Begins anew for the N that the bucket has got. The replicas for the old N may not be those that reads ask, so a read could miss
-    /// the acknowledged write.
+    /// Begins again, because the bucket has got another N. The replicas for the old N may not be those that serve
+    /// reads, so a read could miss the acknowledged write.
     pub(super) fn on_other_n(&mut self, n: FirstN, now: Now, actions: &mut Actions) {
         if self.is_answered || self.phase.round().is_some() {
             return self.on_store_error(StoreError::GivenUp, now, actions);
         }
+
         self.request.follow_n(n);
-        let (key, scope) = (&self.request.key, &self.plan.scope);
-        let n = scope.view.replication(key.bucket(), n);
-        self.plan = Plan::for_client_of(scope.entry, &scope.view, key.token(), n, Purpose::Write(self.request.w));
-        self.begin_anew(now, actions);
+        let key = &self.request.key;
+        let scope = &self.plan.scope;
+        let replication = scope.view.replication(key.bucket(), n);
+        let purpose = Purpose::Write(self.request.w);
+        self.plan = Plan::for_client_of(scope.entry, &scope.view, key.token(), replication, purpose);
+
+        self.begin_again(now, actions);
     }
 
     /// Repeats the operation that this node's own store has refused.
     pub(super) fn repeat_here(&mut self, now: Now, actions: &mut Actions) {
         match self.phase.round() {
-            None => self.begin_anew(now, actions),
-            Some(Round { here: Here::Rewriting, .. }) => self.update(actions),
+            None => self.begin_again(now, actions),
+            Some(Round { here: LocalCommit::Rewriting, .. }) => self.update(actions),
             Some(round) => {
                 self.merge_here(round.version.object.clone(), actions);
-                self.send_to_open(now, actions);
+                self.send_to_unasked(now, actions);
             }
         }
     }
 
-    /// Follows the refusal of another replica. Returns false if that replica cannot be asked again at once.
+    /// Switches to the replicas that another replica has named in its refusal. Returns true if the write can be sent
+    /// again at once.
     pub(super) fn follow_refusal(&mut self, replicas: &MovedReplicas, now: Now, actions: &mut Actions) -> bool {
-        !self.phase.is_lost_here() && self.follow(replicas, now, actions)
+        if self.phase.is_lost_here() {
+            return false;
+        }
+        self.follow(replicas, now, actions)
     }
 
     /// Sends the write to the replicas that the plan has now, after another replica has refused this step.
-    pub(super) fn ask_present_replicas(&mut self, refused: Step, now: Now, actions: &mut Actions) {
+    pub(super) fn ask_current_replicas(&mut self, refused: OpenStep, now: Now, actions: &mut Actions) {
         // If the step is outdated, the replica was already sent what it needs.
         if !refused.is_outdated {
             self.plan.quorum.reopen(refused.node);
         }
-        self.send_to_open(now, actions);
+
+        self.send_to_unasked(now, actions);
         self.decide(now, actions);
     }
 
-    /// Continues with the present replicas. Returns false if the refused operation cannot be repeated. After the deadline
-    /// the remaining replicas get hints, which find the partition's replicas by themselves.
+    /// Switches the plan to the reported replicas if they are newer. Returns true if the refused operation can be
+    /// repeated.
     fn follow(&mut self, replicas: &MovedReplicas, now: Now, actions: &mut Actions) -> bool {
+        // After the deadline the remaining replicas get hints. Hinted handoff finds the current replicas by itself.
         if now >= self.request.deadline {
             return false;
         }
-        let before = self.plan.clone();
+
+        let old_plan = self.plan.clone();
         let can_repeat = self.plan.follow(replicas);
-        if self.plan.epoch > before.epoch {
+        if self.plan.epoch > old_plan.epoch {
             self.decide_kind();
-            self.forget_votes(&before, replicas.phase);
-            self.on_new_replicas(&before, now, actions);
+            self.forget_votes(&old_plan, replicas.phase);
+            self.on_new_replicas(&old_plan, now, actions);
         }
         can_repeat
     }
 
-    /// Forgets the votes of replicas that may have removed the write since, and outdates their open steps.
-    ///
-    /// Receiver D acknowledges the write. Then the members change again, and D drops its copy and begins anew. If its vote still
-    /// counted, the client would be told of W copies, of which one is gone. And any number of moves may have passed: a replica that was
-    /// coming or going may have gone, and returned without the write.
-    fn forget_votes(&mut self, before: &Plan, phase: MovePhase) {
-        let receives = |node| phase == MovePhase::Filling && !self.plan.reads_from(node);
-        let has_fallback = |node| self.fallbacks.asked().iter().any(|(_, replica)| *replica == node);
-        let was_moving = |node| !before.quorum.is_in_all_sets(node) && !has_fallback(node);
-        let replicas = self.plan.write_set().map(|replica| replica.node);
-        for node in replicas.filter(|&node| receives(node) || was_moving(node)).collect::<NodeList>() {
+    /// Forgets the votes of replicas that may have removed the write since, and marks their open steps as outdated.
+    fn forget_votes(&mut self, old_plan: &Plan, phase: MovePhase) {
+        let mut doubtful_replicas = self.plan.write_set_nodes();
+        doubtful_replicas.retain(|node| self.may_have_dropped_write(*node, old_plan, phase));
+
+        for node in doubtful_replicas {
             if node != self.plan.this {
                 self.steps.outdate(|step| step.node == node && matches!(step.task, Task::Merge | Task::AskAgain));
             }
@@ -114,55 +125,88 @@ impl Write {
         }
     }
 
-    /// Prepares the write for the replicas that the plan did not have `before`. Those that are down have missed it.
-    fn on_new_replicas(&mut self, before: &Plan, now: Now, actions: &mut Actions) {
-        let is_new = |replica: &&PlannedReplica| !before.takes_writes(replica.node);
-        let new: NodeList = self.plan.write_set().filter(is_new).map(|replica| replica.node).collect();
-        self.fallbacks.exclude(&new);
+    /// Whether a replica may have dropped its copy of the partition since the write was planned.
+    fn may_have_dropped_write(&self, node: NodeId, old_plan: &Plan, phase: MovePhase) -> bool {
+        // 1. D is receiving the partition, and acknowledges the write.
+        // 2. The members change again, so D drops its copy and starts over.
+        // 3. If its vote still counted, the client would be told of W copies, of which one is gone.
+        let is_receiving = phase == MovePhase::Filling && !self.plan.reads_from(node);
+        if is_receiving {
+            return true;
+        }
+
+        // Any number of moves may have happened. A replica that was joining or leaving may have left, and returned
+        // without the write.
+        let was_moving = !old_plan.quorum.is_in_all_sets(node);
+        let has_fallback = self.fallbacks.asked().iter().any(|(_, replica)| *replica == node);
+        was_moving && !has_fallback
+    }
+
+    /// Prepares the write for the replicas that the old plan did not have. Those that are down have missed the write.
+    fn on_new_replicas(&mut self, old_plan: &Plan, now: Now, actions: &mut Actions) {
+        let mut new_replicas = self.plan.write_set_nodes();
+        new_replicas.retain(|node| !old_plan.takes_writes(*node));
+        self.fallbacks.exclude(&new_replicas);
         if self.phase.round().is_none() {
             return;
         }
+
+        // A node that is no longer a replica needs no hint.
         self.phase.round_mut().missed_replicas.retain(|replica| self.plan.takes_writes(*replica));
+
+        // `on_missed` acts only on the replicas that are marked as failed.
         for replica in self.plan.down_in_write_set() {
             self.plan.quorum.fail(replica);
         }
-        for replica in new {
+        for replica in new_replicas {
             self.on_missed(replica, now, actions);
         }
     }
 
-    /// Sends the write to the replicas that were not asked yet, or must be asked again. One of them can be this node, if it
-    /// has given the partition up and receives it again. A write that is being replaced by a new version is not sent: all
-    /// replicas get the new one.
-    fn send_to_open(&mut self, now: Now, actions: &mut Actions) {
-        let Some(round) = self.phase.round().filter(|round| round.here != Here::Rewriting) else { return };
+    /// Sends the write to the replicas that were not asked yet, or must be asked again.
+    fn send_to_unasked(&mut self, now: Now, actions: &mut Actions) {
+        let Some(round) = self.phase.round() else { return };
+
+        // The version is about to be replaced by a new one, which all replicas will get.
+        if round.here == LocalCommit::Rewriting {
+            return;
+        }
+
         let object = round.version.object.clone();
         let mut replicas = self.plan.reachable_in_write_set();
         replicas.retain(|replica| self.plan.quorum.is_open(*replica));
         self.send_to(&replicas, &object, now, actions);
+
+        // This node may have given up the partition, and now receives it again.
         if self.plan.quorum.is_open(self.plan.this) {
             self.merge_here(object, actions);
         }
     }
 
     /// Forgets which fallbacks were chosen.
-    pub(super) fn renew_fallbacks(&mut self) {
+    pub(super) fn reset_fallbacks(&mut self) {
         let scope = &self.plan.scope;
         self.fallbacks = Fallbacks::new(&scope.view, self.request.key.token(), scope.n, self.request.quorum);
-        self.fallbacks.exclude(&self.plan.write_set().map(|replica| replica.node).collect::<NodeList>());
+
+        // The plan may know newer replicas than the view does, and a replica is never a fallback.
+        let replicas = self.plan.write_set_nodes();
+        self.fallbacks.exclude(&replicas);
     }
 
     /// Begins the write again. This node has not stored it, but a node that was asked before this one may have.
-    pub(super) fn begin_anew(&mut self, now: Now, actions: &mut Actions) {
+    pub(super) fn begin_again(&mut self, now: Now, actions: &mut Actions) {
         assert!(self.phase.round().is_none(), "C1: a write that has a dot does not begin anew");
+
         self.phase = Phase::Unwritten;
         self.plan = self.plan.anew(self.plan.scope.purpose);
         self.decide_kind();
-        self.renew_fallbacks();
-        match self.elsewhere {
+        self.reset_fallbacks();
+
+        match self.earlier_outcome {
             Outcome::NotApplied => self.begin(now, actions),
             Outcome::Unknown if self.plan.owns() => self.coordinate(now, actions),
-            // Forwarding would begin without knowing of the earlier attempt, and could deny the write (C3).
+            // Forwarding would start without knowing of the earlier attempt. It could then tell the client that nothing
+            // was written, which may be false (C3).
             Outcome::Unknown => self.answer_unavailable(actions),
         }
     }

@@ -1,4 +1,8 @@
-//! The phases of a write, and what it knows in each. `put.rs` has the order in which they come.
+//! The phases of a write, and the state that it keeps in each.
+//!
+//! A write is forwarded or reads a quorum if it has to. Then this node's store makes a *version*, which is the new
+//! value with its dot. In a *round*, the coordinator sends that version to the replicas and waits for W
+//! acknowledgements. A blind write needs a second round if replicas report concurrent versions that it has to replace.
 
 use bytes::Bytes;
 use rondo_ring::NodeId;
@@ -9,7 +13,8 @@ use smallvec::SmallVec;
 use super::additions::Rewrite;
 use super::forward::Forwarding;
 
-/// What the write waits for. Once it has a version, it never leaves the rounds: it would get a second one (C1).
+/// What the write waits for. Once it has a version, it never returns to a phase before the rounds, because it would
+/// get a second dot there (C1).
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "most writes need the large variant, and few the boxed ones")]
 pub(super) enum Phase {
@@ -23,27 +28,27 @@ pub(super) enum Phase {
     Updating,
     /// The version goes to the replicas.
     FirstRound(FirstRound),
-    /// It goes to them once more, and now replaces its rivals. There is no third round.
+    /// The version goes to the replicas again, and now replaces its concurrent versions. There is no third round.
     SecondRound(Box<SecondRound>),
 }
 
-/// A version on its way to the replicas. The plan has their votes.
+/// A version on its way to the replicas. Their votes are counted in the write's plan.
 #[derive(Debug)]
 pub(super) struct Round {
     pub(super) version: Updated,
-    pub(super) here: Here,
-    /// Replicas that get a hint here as soon as the write is durable here.
+    pub(super) here: LocalCommit,
+    /// Replicas that have missed the write. This node stores a hint for each as soon as the write is durable here.
     pub(super) missed_replicas: SmallVec<NodeId, 1>,
-    /// Hints kept so far, except those in the batch of this node's own write.
+    /// The number of hints stored so far, except those in the same batch as this node's own write.
     pub(super) hinted: u8,
-    /// The most values that a replica keeps beside the write, and that this node lacks.
+    /// The highest number of siblings that any replica has reported and that this node lacks.
     pub(super) unseen_siblings: u32,
 }
 
 /// The state of a round in this node's store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Here {
-    /// The store has yet to make the version of the second round. Until then the round has that of the first one.
+pub(super) enum LocalCommit {
+    /// The store has yet to make the version of the second round. Until then, the round holds the first version.
     Rewriting,
     /// The version is queued, and not durable yet.
     Committing,
@@ -55,7 +60,7 @@ pub(super) enum Here {
 #[derive(Debug)]
 pub(super) struct FirstRound {
     pub(super) round: Round,
-    /// The versions that replicas have reported so far, and that a second round would replace. Mostly none.
+    /// The versions that replicas have reported so far, and that a second round would replace. Usually empty.
     pub(super) concurrent_versions: CausalContext,
 }
 
@@ -64,25 +69,27 @@ pub(super) struct SecondRound {
     pub(super) round: Round,
     /// `None` if the version keeps its dot.
     pub(super) rewrite: Option<Rewrite>,
-    /// The object with the dot of the first round. If the second round fails here, the hints are of this one.
+    /// The object with the dot of the first round. If the second round fails here, the hints contain this object.
     pub(super) first_object: Bytes,
+    /// Whether the first round is durable in this node's store.
     pub(super) is_first_durable: bool,
 }
 
 impl Round {
-    /// Begins with a version that this node's store has queued.
+    /// Begins a round with a version that this node's store has queued.
     pub(super) fn new(version: Updated) -> Self {
-        Self { version, here: Here::Committing, missed_replicas: SmallVec::new(), hinted: 0, unseen_siblings: 0 }
+        Self { version, here: LocalCommit::Committing, missed_replicas: SmallVec::new(), hinted: 0, unseen_siblings: 0 }
     }
 
-    /// Returns the number of durable hints. Those in the batch of this node's own write count once it is durable.
+    /// Returns the number of durable hints. Hints in the same batch as this node's own write count once it is durable.
     pub(super) fn hint_count(&self) -> u8 {
-        self.hinted + if self.here == Here::Durable { self.version.hinted } else { 0 }
+        let in_own_batch = if self.here == LocalCommit::Durable { self.version.hinted } else { 0 };
+        self.hinted + in_own_batch
     }
 }
 
 impl Phase {
-    /// The present round. `None` while the write has no version.
+    /// The current round. `None` while the write has no version.
     pub(super) fn round(&self) -> Option<&Round> {
         match self {
             Self::FirstRound(first) => Some(&first.round),
@@ -91,7 +98,7 @@ impl Phase {
         }
     }
 
-    /// The present round, for an event that only a round can cause.
+    /// The current round, for an event that only a round can cause. Panics if the write has no version.
     pub(super) fn round_mut(&mut self) -> &mut Round {
         match self {
             Self::FirstRound(first) => &mut first.round,
@@ -102,39 +109,44 @@ impl Phase {
         }
     }
 
-    /// Enters `Reading` or `Updating`. A second round that makes a new version takes the same steps, but stays in its phase.
+    /// Enters `Reading` or `Updating`. A second round that makes a new version also reads and updates, but stays in
+    /// `SecondRound`.
     pub(super) fn enter_before_version(&mut self, next: Self) {
         match self.round() {
             None => *self = next,
-            Some(round) => assert!(round.here == Here::Rewriting, "C1: only a second round makes another version"),
+            Some(round) => {
+                assert!(round.here == LocalCommit::Rewriting, "C1: only a second round makes another version");
+            }
         }
     }
 
-    /// Records that this node's store will not do what it was asked last.
+    /// Records that this node's store will not carry out its latest operation.
     pub(super) fn fail_here(&mut self) {
         match self.round() {
             None => *self = Self::Unwritten,
-            Some(_) => self.round_mut().here = Here::Failed,
+            Some(_) => self.round_mut().here = LocalCommit::Failed,
         }
     }
 
-    /// The object of which this node can keep hints, because the write is durable here.
+    /// The object that is durable in this node's store, if any. Only such an object may be stored as a hint.
     pub(super) fn durable_object(&self) -> Option<&Bytes> {
-        match self {
-            Self::SecondRound(second) if second.round.here == Here::Failed => {
-                second.is_first_durable.then_some(&second.first_object)
-            }
-            _ => self.round().filter(|round| round.here == Here::Durable).map(|round| &round.version.object),
+        let round = self.round()?;
+        match (round.here, self) {
+            (LocalCommit::Durable, _) => Some(&round.version.object),
+            (LocalCommit::Failed, Self::SecondRound(second)) if second.is_first_durable => Some(&second.first_object),
+            _ => None,
         }
     }
 
     /// Whether the write has a version that has failed here in every round. It is then sent to no further replica.
     pub(super) fn is_lost_here(&self) -> bool {
-        self.round().is_some_and(|round| round.here == Here::Failed) && self.durable_object().is_none()
+        let Some(round) = self.round() else { return false };
+        round.here == LocalCommit::Failed && self.durable_object().is_none()
     }
 
-    /// Whether hints can be kept now that were not kept yet.
+    /// Whether replicas have missed the write, and their hints can now be stored.
     pub(super) fn owes_hints(&self) -> bool {
-        self.round().is_some_and(|round| !round.missed_replicas.is_empty()) && self.durable_object().is_some()
+        let Some(round) = self.round() else { return false };
+        !round.missed_replicas.is_empty() && self.durable_object().is_some()
     }
 }

@@ -1,14 +1,16 @@
-//! The read before a write. The coordinator may have missed a write that other replicas have acknowledged.
+//! The quorum read before a write. The coordinator may have missed a write that other replicas have acknowledged, which
+//! matters in four cases:
 //!
-//! - **A condition** is judged against what a quorum holds (C13). The store merges that first, so that a later request sees
-//!   whatever a refusal has reported.
-//! - **A write that may have a duplicate** finds the receipt of every attempt that was acknowledged (C17). And a node that is cut off
-//!   stores nothing that could surface later.
-//! - **An edit** finds the fields to replace, the TTL, or a sum.
-//! - **The store** asks for a read if it cannot do with its own copy: it lacks what the client has seen of a document, or a key is
-//!   so full that only a quorum can say what may go.
+//! - **A condition** is evaluated against what a quorum holds (C13). The store merges the result first, so that a later
+//!   request sees every version that a failed condition has reported.
+//! - **A write that may be a retry** finds the receipt of every attempt that was acknowledged (C17). The read also
+//!   keeps a node that is cut off from storing a version that could surface later.
+//! - **An edit** needs the current document, for the fields to replace, the TTL or a sum.
+//! - **The store** asks for a read if its own copy is not enough. It may lack a part of a document that the client has
+//!   seen, or a key may be so full that only a quorum can say which versions may be removed.
 //!
-//! A write that needs no majority waits only briefly, so that it works on both sides of a network partition.
+//! A write that needs a majority fails if its read does. Any other write without a condition waits only briefly and
+//! then continues, so that it works on both sides of a network partition.
 
 use std::sync::Arc;
 
@@ -22,12 +24,12 @@ use super::{Origin, Phase, Task, Write};
 use crate::answer::{Failure, Outcome, ReadAnswer};
 use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
-use crate::get::{Asks, Read, ReadRequest};
+use crate::get::{Read, ReadRequest, ReplicasToAsk};
 use crate::plan::Fallbacks;
 use crate::{Action, Actions, Now};
 
 impl Write {
-    /// Reads what a quorum holds, before the condition is judged.
+    /// Reads what a quorum holds, before the condition is evaluated.
     pub(super) fn read_for_condition(&mut self, now: Now, actions: &mut Actions) {
         let mut read = self.quorum_read(None, self.request.deadline, now);
         if self.excludes_other_evaluators() {
@@ -36,39 +38,55 @@ impl Write {
         self.begin_read(Box::new(read), actions);
     }
 
-    /// Reads the replicas. `missing`: what the client has seen, if this node's store has asked for the read.
+    /// Reads a quorum for any other reason. `missing` is set if this node's store has asked for the read, and is the
+    /// context that the result must cover.
     pub(super) fn read_replicas(&mut self, missing: Option<CausalContext>, now: Now, actions: &mut Actions) {
-        reached(if missing.is_some() { "documents read before a write" } else { "reads before a write" });
-        // The store may ask once. Otherwise a context that no replica has would make it ask for ever.
-        self.instructions.findings.is_final = missing.is_some();
-        let deadline = self.request.deadline;
-        let until = if self.needs_read() { deadline } else { deadline.min(now + self.brief_patience(now)) };
-        let (asks, is_frugal) = (self.replicas_to_ask(), missing.is_none() && self.may_be_turned_away());
-        self.begin_read(
-            Box::new(self.quorum_read(missing, until, now).before_write(asks).frugal_if(is_frugal)),
-            actions,
-        );
+        let is_for_store = missing.is_some();
+        reached(if is_for_store { "documents read before a write" } else { "reads before a write" });
+
+        // The store may ask only once. Otherwise a context that no replica has would make it ask for ever.
+        self.instructions.findings.is_final = is_for_store;
+
+        let mut deadline = self.request.deadline;
+        if !self.needs_read() {
+            deadline = deadline.min(now + self.optional_read_timeout(now));
+        }
+
+        let mut read = self.quorum_read(missing, deadline, now).before_write(self.replicas_to_ask());
+        if !is_for_store && self.may_be_turned_away() {
+            read = read.frugal();
+        }
+        self.begin_read(Box::new(read), actions);
     }
 
-    /// Whether the write is an extra line of a batch, which gets an ordinary attempt if this one has certainly written nothing.
+    /// Whether the write may fail as busy rather than hold a large value in memory. That is allowed for an *extra line*
+    /// of a batch, one of very many that run at once. If it has certainly written nothing, the batch runs it again as
+    /// an ordinary request.
     fn may_be_turned_away(&self) -> bool {
         self.request.change.attempt.is_extra && self.outcome() == Outcome::NotApplied
     }
 
-    fn replicas_to_ask(&self) -> Asks {
-        // The write would go on without the receipts that a hedge had no time left to bring.
-        let waits_briefly = !self.needs_read();
-        // Mostly a replica is silent, or has what the others lack.
-        let follows_setback = self.identity.is_repeated || self.instructions.findings.is_final;
-        if waits_briefly || follows_setback { Asks::All } else { Asks::Fastest }
+    fn replicas_to_ask(&self) -> ReplicasToAsk {
+        // An optional read has no time to turn to a second replica, and the write would continue without the receipts.
+        if !self.needs_read() {
+            return ReplicasToAsk::All;
+        }
+
+        // After a failed attempt or a request from the store, a replica is usually silent or has what the others lack.
+        if self.identity.is_repeated || self.instructions.findings.is_final {
+            return ReplicasToAsk::All;
+        }
+
+        ReplicasToAsk::Fastest
     }
 
+    /// Creates the state machine of a strict read of the write's key.
     fn quorum_read(&self, at_least: Option<CausalContext>, deadline: Now, now: Now) -> Read {
-        let (write, r, plan) = (&self.request, ConsistencyLevel::Quorum, self.plan.anew(self.votes_to_read()));
+        let plan = self.plan.anew(self.votes_to_read());
         let request = ReadRequest {
-            key: write.key.clone(),
-            n: write.n,
-            r,
+            key: self.request.key.clone(),
+            n: self.request.n,
+            r: ConsistencyLevel::Quorum,
             quorum: QuorumKind::Strict,
             at_least,
             unsettled: None,
@@ -78,9 +96,11 @@ impl Write {
         Read::new(request, plan, Fallbacks::default(), &self.timers.options, now)
     }
 
+    /// Hands the read to the driver, which runs it and returns the result to [`on_read`](Self::on_read).
     fn begin_read(&mut self, read: Box<Read>, actions: &mut Actions) {
         self.phase.enter_before_version(Phase::Reading);
-        actions.push(Action::CatchUp(self.steps.open(self.plan.this, Task::Read), read));
+        let step = self.steps.open(self.plan.this, Task::Read);
+        actions.push(Action::CatchUp(step, read));
     }
 
     /// Whether the write fails if its read does.
@@ -88,64 +108,86 @@ impl Write {
         self.kind.needs_majority && !self.asks_for_room()
     }
 
-    /// How long the write waits for a read that it can do without. That may reach farther than the write, if time is left.
-    fn brief_patience(&self, now: Now) -> Now {
-        let of_read = self.timers.reaching(self.plan.anew(self.votes_to_read()).reach()).forward_patience() / 2;
-        of_read.min(self.begin_until().saturating_sub(now) / 8 * 7).max(self.timers.forward_patience() / 2)
+    /// How long the write waits for a read that it can do without. The read may need more distant replicas than the
+    /// write does. It gets time for them, provided that the write can still begin afterwards.
+    fn optional_read_timeout(&self, now: Now) -> Now {
+        let read_distance = self.plan.anew(self.votes_to_read()).reach();
+        let wanted = self.timers.reaching(read_distance).forward_patience() / 2;
+
+        let time_to_begin = self.begin_until().saturating_sub(now);
+        let longest = time_to_begin / 8 * 7;
+        let shortest = self.timers.forward_patience() / 2;
+        wanted.min(longest).max(shortest)
     }
 
-    /// Goes on with the result of the read.
+    /// Continues with the result of the read.
     pub(super) fn on_read(&mut self, read: Result<ReadAnswer, Failure>, now: Now, actions: &mut Actions) {
-        // This node freezes during the read. Its client gives up, and writes a newer value through another node. If the write
-        // began when this node wakes, it would replace that value (C12).
+        // A write must not begin after its client has gone (C12):
+        //
+        // 1. This node freezes during the read.
+        // 2. The client gives up, and writes a newer value through another node.
+        // 3. This node wakes. If the write began now, it would replace the newer value.
         let is_abandoned = matches!(self.request.origin, Origin::Client { .. }) && self.exclusive_until == Now::ZERO;
         if self.is_answered || is_abandoned || now >= self.request.deadline {
             self.fail_here(actions);
             return self.time_out(actions);
         }
-        if read.is_ok() {
-            self.instructions.findings.is_local = self.reads_only_its_site();
-        }
-        match (read, self.kind.is_conditional()) {
-            (Ok(answer), true) => self.merge_read(&answer.object, now, actions),
-            (Ok(answer), false) => {
-                self.note_learnt(*answer.object);
-                self.update(actions);
-            }
-            (Err(Failure::Busy), _) if self.may_be_turned_away() => {
-                self.fail_here(actions);
-                self.answer(Err(Failure::Busy), actions);
-            }
-            // No replica within reach has all that the client has seen. The store decides whether the write can do without.
-            (Err(Failure::ContextNotReached), false) => self.update(actions),
-            (Err(_), false) if !self.needs_read() => self.update(actions),
-            (Err(_), _) => {
-                self.fail_here(actions);
-                self.answer_unavailable(actions);
-            }
+
+        let answer = match read {
+            Ok(answer) => answer,
+            Err(failure) => return self.on_read_failed(&failure, actions),
+        };
+
+        self.instructions.findings.is_local = self.reads_only_its_site();
+        if self.kind.is_conditional() {
+            self.merge_read(&answer.object, now, actions);
+        } else {
+            self.note_learnt(*answer.object);
+            self.update(actions);
         }
     }
 
-    fn note_learnt(&mut self, theirs: Object) {
+    /// Fails the write, unless it can do without the read.
+    fn on_read_failed(&mut self, failure: &Failure, actions: &mut Actions) {
+        if matches!(failure, Failure::Busy) && self.may_be_turned_away() {
+            self.fail_here(actions);
+            return self.answer(Err(Failure::Busy), actions);
+        }
+
+        // If no reachable replica has all that the client has seen, the store decides whether the write can go ahead.
+        let is_left_to_store = matches!(failure, Failure::ContextNotReached);
+        if !self.kind.is_conditional() && (is_left_to_store || !self.needs_read()) {
+            return self.update(actions);
+        }
+
+        self.fail_here(actions);
+        self.answer_unavailable(actions);
+    }
+
+    /// Keeps what the quorum holds, so that the store gets it together with the write.
+    fn note_learnt(&mut self, quorum_object: Object) {
         let findings = &mut self.instructions.findings;
         findings.is_weak = false;
+
         match &mut findings.learnt {
-            Some(learnt) => Arc::make_mut(learnt).merge(theirs),
-            none => *none = Some(Arc::new(theirs)),
+            Some(learnt) => Arc::make_mut(learnt).merge(quorum_object),
+            None => findings.learnt = Some(Arc::new(quorum_object)),
         }
     }
 
-    /// Merges what the quorum holds into this node's store.
-    fn merge_read(&mut self, theirs: &Object, now: Now, actions: &mut Actions) {
-        if theirs.context.is_empty() {
+    /// Merges what the quorum holds into this node's store, before the condition is evaluated.
+    fn merge_read(&mut self, quorum_object: &Object, now: Now, actions: &mut Actions) {
+        if quorum_object.context.is_empty() {
             return self.evaluate(actions);
         }
-        let (step, key) = (self.steps.open(self.plan.this, Task::MergeRead), self.request.key.clone());
-        actions.push(Action::MergeHere { step, key, object: theirs.encode(), durability: Durability::Fsync });
+
+        let step = self.steps.open(self.plan.this, Task::MergeRead);
+        let key = self.request.key.clone();
+        actions.push(Action::MergeHere { step, key, object: quorum_object.encode(), durability: Durability::Fsync });
         self.check_own_sync(now, actions);
     }
 
-    /// Goes on to the condition, now that the store holds what the quorum holds.
+    /// Continues with the condition, now that the store holds what the quorum holds.
     pub(super) fn on_read_merged(&mut self, merged: Result<(), StoreError>, now: Now, actions: &mut Actions) {
         match merged {
             Ok(()) if self.is_answered => self.fail_here(actions),
@@ -154,17 +196,20 @@ impl Write {
         }
     }
 
-    /// Whether the write has gone on without all that its read was to find.
+    /// Whether the write should have read a quorum, but may have been stored without the result.
     pub(super) fn has_missed_its_read(&self) -> bool {
         let findings = &self.instructions.findings;
-        let has_tried = match self.kind.first_read {
-            FirstRead::None => findings.is_final,
-            FirstRead::Quorum => true,
-            // The write would have failed.
-            FirstRead::ForCondition => false,
-        };
-        // An earlier attempt is not carried out again, and it may have had no read.
-        let is_retry = |learnt: &Arc<Object>| learnt.receipts().of(self.identity.write_id).is_some();
-        has_tried && findings.learnt.as_ref().is_none_or(is_retry)
+        match self.kind.first_read {
+            // The write would have failed without its read.
+            FirstRead::ForCondition => return false,
+            // The write needed no read, and the store has not asked for one.
+            FirstRead::None if !findings.is_final => return false,
+            FirstRead::None | FirstRead::Quorum => {}
+        }
+
+        let Some(learnt) = &findings.learnt else { return true };
+
+        // If the read has found an earlier attempt, that attempt stands, and it may have had no read.
+        learnt.receipts().of(self.identity.write_id).is_some()
     }
 }

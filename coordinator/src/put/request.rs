@@ -1,4 +1,7 @@
 //! The request for a write, as a client or another node has sent it.
+//!
+//! The HTTP server builds a [`WriteRequest`] from a client's request. A node that may not coordinate the write sends it
+//! on as a [`ForwardedWrite`], which the receiver turns back into a `WriteRequest`.
 
 use rondo_ring::FirstN;
 use rondo_storage::Key;
@@ -10,6 +13,9 @@ use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
 use crate::message::{ForwardedWrite, Refusal};
 
+/// A forwarded write ends at most this long before the client's deadline, so that its reply arrives in time.
+const REPLY_MARGIN_MAX: Now = Now::from_millis(20);
+
 /// A write from a client or from another node.
 #[derive(Clone, Debug)]
 pub struct WriteRequest {
@@ -17,7 +23,7 @@ pub struct WriteRequest {
     pub key: Key,
     /// The new value, or a delete.
     pub change: Change,
-    /// The N with which the bucket began. The topology has it once it was resized.
+    /// The N with which the bucket was created. After a resize, the current N is in the topology.
     pub n: FirstN,
     /// W of the request.
     pub w: ConsistencyLevel,
@@ -32,7 +38,7 @@ pub struct WriteRequest {
 }
 
 impl WriteRequest {
-    /// Adapts the request to the N that its bucket has now. An empty bucket can get another one at any time.
+    /// Adapts the request to the N that its bucket has now. An empty bucket can get another N at any time.
     pub fn follow_n(&mut self, n: FirstN) {
         if n.n() != self.n.n() {
             self.w = self.w.for_any_n(self.n.n());
@@ -49,16 +55,29 @@ impl ForwardedWrite {
     /// # Errors
     /// [`Refusal::Expired`] if it is too late to begin. Nothing was done.
     pub fn into_request(self, age: Now, now: Now) -> Result<WriteRequest, Refusal> {
-        const MARGIN_MAX: Now = Now::from_millis(20);
-        let within = |ms: u32| Now::from_millis(ms.into()).checked_sub(age).filter(|left| !left.is_zero());
-        let (Some(left), Some(alone)) = (within(self.remaining_ms), within(self.start_within_ms)) else {
+        let (Some(remaining), Some(time_to_begin)) =
+            (time_left(self.remaining_ms, age), time_left(self.start_within_ms, age))
+        else {
             return Err(Refusal::Expired);
         };
         let Self { key, change, n, w, quorum, is_first, .. } = self;
-        let begin_until = now + alone;
-        let origin = Origin::Peer { exclusive_until: if is_first { begin_until } else { Now::ZERO }, begin_until };
-        let deadline = now + left - (left / 10).min(MARGIN_MAX);
-        // The message has only the number. This node's catalogue adds whether it is the default (`follow_n`).
+
+        // If the sender has asked another replica before, that replica may be carrying out the same request.
+        let begin_until = now + time_to_begin;
+        let exclusive_until = if is_first { begin_until } else { Now::ZERO };
+        let origin = Origin::Peer { exclusive_until, begin_until };
+
+        let reply_margin = (remaining / 10).min(REPLY_MARGIN_MAX);
+        let deadline = now + remaining - reply_margin;
+
+        // The message carries N as a plain number. Whether that is the default N comes later, from this node's
+        // catalogue (`follow_n`).
         Ok(WriteRequest { key, change, n: n.into(), w, quorum, deadline, origin, locality: Locality::default() })
     }
+}
+
+/// Returns what is left of a time limit after `age` has passed, or `None` if nothing is left.
+fn time_left(limit_ms: u32, age: Now) -> Option<Now> {
+    let left = Now::from_millis(limit_ms.into()).checked_sub(age)?;
+    if left.is_zero() { None } else { Some(left) }
 }

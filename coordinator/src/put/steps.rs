@@ -1,7 +1,8 @@
-//! The actions of a write whose results are outstanding.
+//! Tracks the actions of a write whose results are outstanding.
 //!
-//! One node can be asked several things for one write: to coordinate it, whether it is there, and to merge it, in two rounds and again
-//! after a move. Its replies look alike, above all the errors. So each action has a number, which its result brings back.
+//! One write can send the same node several requests: to coordinate the write, to answer a probe, and to merge the
+//! version. A merge can be repeated in a second round, or after the partition has moved. The replies look alike,
+//! especially the errors. So each action opens a numbered *step*, and the driver returns the number with the result.
 
 use rondo_ring::NodeId;
 use smallvec::SmallVec;
@@ -17,19 +18,19 @@ pub(super) enum Task {
     Probe,
     /// This node reads the replicas.
     Read,
-    /// This node's store merges what that read has found, before it judges a condition.
+    /// This node's store merges what that read has found, before it evaluates a condition.
     MergeRead,
     /// This node decides whether the write may evaluate its condition.
     RequestPermission,
-    /// Another evaluator of the key says whether the write may.
+    /// Another evaluator of the key says whether the write may go ahead.
     AskEvaluator,
     /// This node's store makes a version, and then makes it durable. The only task with two results.
     Update,
     /// A replica merges the version. That can be this node.
     Merge,
-    /// A fallback keeps the version for a replica.
+    /// A fallback stores the version as a hint for a replica.
     Hint,
-    /// This node keeps the version for a replica.
+    /// This node stores the version as a hint for a replica.
     HintHere,
     /// The node has refused for the moment, and is asked again at the next wake-up. No action has this number.
     AskAgain,
@@ -37,60 +38,65 @@ pub(super) enum Task {
 
 /// An action whose result is outstanding.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Step {
+pub(super) struct OpenStep {
     pub(super) number: StepNumber,
     pub(super) node: NodeId,
     pub(super) task: Task,
-    /// Whether an acknowledgement comes too late to count: the second round has begun since, or the node may have given the
-    /// partition up.
+    /// Whether an acknowledgement would no longer count, because the second round has begun or because the node may
+    /// have given up the partition.
     pub(super) is_outdated: bool,
 }
 
 /// The open steps of a write.
 #[derive(Debug, Default)]
-pub(super) struct Steps {
-    /// There is room for one step on each replica, with the greatest N.
-    open: SmallVec<Step, 7>,
+pub(super) struct OpenSteps {
+    /// One step for each replica fits without an allocation, even with the greatest N.
+    open: SmallVec<OpenStep, 7>,
+    /// The number of the step that was opened last.
     last: StepNumber,
 }
 
-impl Steps {
+impl OpenSteps {
     /// Opens a step, and returns the number for its action.
     pub(super) fn open(&mut self, node: NodeId, task: Task) -> StepNumber {
         self.last = self.last.next();
-        self.open.push(Step { number: self.last, node, task, is_outdated: false });
+        self.open.push(OpenStep { number: self.last, node, task, is_outdated: false });
         self.last
     }
 
     /// Opens a step that takes the place of a closed one. If that one was outdated, so is the new one.
-    pub(super) fn follow_up(&mut self, closed: Step, task: Task) -> StepNumber {
+    pub(super) fn follow_up(&mut self, closed: OpenStep, task: Task) -> StepNumber {
         self.last = self.last.next();
-        self.open.push(Step { number: self.last, task, ..closed });
+        self.open.push(OpenStep { number: self.last, task, ..closed });
         self.last
     }
 
     /// Closes the step that an event answers, and returns it.
-    pub(super) fn close(&mut self, number: StepNumber) -> Option<Step> {
+    pub(super) fn close(&mut self, number: StepNumber) -> Option<OpenStep> {
         let index = self.open.iter().position(|step| step.number == number)?;
         Some(self.open.swap_remove(index))
     }
 
     /// Opens a step again, because it has a second result.
-    pub(super) fn keep_open(&mut self, step: Step) {
+    pub(super) fn keep_open(&mut self, step: OpenStep) {
         self.open.push(step);
     }
 
     /// Closes all steps with this task, and returns them in the order in which they were opened.
-    pub(super) fn close_all(&mut self, task: Task) -> Vec<Step> {
-        let mut closed: Vec<Step> = self.open.iter().copied().filter(|step| step.task == task).collect();
+    pub(super) fn close_all(&mut self, task: Task) -> Vec<OpenStep> {
+        let mut closed: Vec<OpenStep> = self.open.iter().copied().filter(|step| step.task == task).collect();
         self.open.retain(|step| step.task != task);
         closed.sort_by_key(|step| step.number);
         closed
     }
 
     /// Marks the steps for which the predicate is true as outdated.
-    pub(super) fn outdate(&mut self, is_outdated: impl Fn(&Step) -> bool) {
-        self.open.iter_mut().for_each(|step| step.is_outdated |= is_outdated(step));
+    pub(super) fn outdate(&mut self, is_outdated: impl Fn(&OpenStep) -> bool) {
+        for step in &mut self.open {
+            if is_outdated(step) {
+                step.is_outdated = true;
+            }
+        }
     }
 
     /// Whether the node has this task and has not replied.
@@ -98,8 +104,8 @@ impl Steps {
         self.open.iter().any(|step| step.node == node && step.task == task)
     }
 
-    /// Whether a result is outstanding after which this node may have to do more for a replica. A node to which the write was
-    /// forwarded completes it by itself.
+    /// Whether an outstanding result may require more work for a replica, such as a hint. A forwarded write does not
+    /// count, because its receiver completes it.
     pub(super) fn has_work_left(&self) -> bool {
         self.open.iter().any(|step| !matches!(step.task, Task::Forward | Task::Probe | Task::AskEvaluator))
     }

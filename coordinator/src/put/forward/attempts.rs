@@ -1,35 +1,47 @@
-//! The attempts of a forwarded write: which node is asked next, and when the client is answered. Each event leads to one
-//! [decision](Next), which `forward.rs` carries out.
+//! Decides for a forwarded write which node is asked next, and when the client is answered. Each event leads to one
+//! [`ForwardDecision`], which `forward.rs` carries out.
+//!
+//! An *attempt* asks one node to coordinate the write. The node must begin within a time limit or refuse, and the next
+//! node is asked only after its reply or after that time. So at most one node can still begin the write, but several
+//! silent nodes may have begun it. Three rules follow:
+//!
+//! - The client is told that nothing was written only if no node can have begun the write (C3).
+//! - A success is held back while another node can still begin, because that node would replace what the client writes
+//!   next (C12).
+//! - Once a node may have begun, further attempts are *marked* as retries, so that the replicas count all attempts as
+//!   one write (C17).
 
 use rondo_ring::NodeId;
 use rondo_ring::view::NodeList;
 
-use super::report::{Reason, Report};
+use super::report::{DeclineReason, ForwardReport};
 use crate::Now;
 use crate::answer::{Failure, Outcome, WriteAnswer};
 use crate::forwarder::{Forwarder, Limits};
 use crate::message::{ReplicaError, ReplicaReply};
 use crate::plan::Plan;
-use crate::put::steps::{Steps, Task};
+use crate::put::steps::{OpenSteps, Task};
 use crate::timers::Timers;
 
 /// The maximum number of replicas that may have begun one write.
 const BEGUN_MAX: usize = 3;
 
 /// What every decision needs to know of its write.
-pub(super) struct Context<'a> {
+pub(super) struct ForwardContext<'a> {
     pub(super) plan: &'a Plan,
     pub(super) timers: &'a Timers,
-    pub(super) steps: &'a Steps,
+    pub(super) steps: &'a OpenSteps,
     pub(super) fallbacks: &'a [NodeId],
+    /// Whether two nodes may both carry out the write.
     pub(super) is_repeatable: bool,
     /// Whether later attempts are marked as retries, and the first one is not.
     pub(super) is_first_unmarked: bool,
     /// Whether a marked attempt completes a write that has had no time for its second round.
     pub(super) retry_completes: bool,
-    /// Whether the write is an extra line of a batch.
+    /// Whether the write is an extra line of a batch, which fails as busy rather than hold a large value in memory.
     pub(super) is_extra: bool,
     pub(super) deadline: Now,
+    /// Until this time the client is certain to be waiting.
     pub(super) exclusive_until: Now,
     pub(super) now: Now,
 }
@@ -37,29 +49,40 @@ pub(super) struct Context<'a> {
 /// What the write does next.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "a box would cost each forwarded write an allocation")]
-pub(super) enum Next {
-    /// It waits for a reply, or for the wake-up that it has requested before.
+pub(super) enum ForwardDecision {
+    /// Wait for a reply, or for the wake-up that was requested before.
     Wait,
-    /// It waits for a reply until this time, or until its deadline.
+    /// Wait for a reply until this time, or until the deadline.
     WakeAt(Now),
-    /// It is sent to a node, and then waits in the same way. `is_first`: no node that was asked before can have begun it.
-    Ask { to: NodeId, limits: Limits, is_first: bool, wake_at: Now },
-    /// It is this node's turn.
+    /// Send the write to a node, and then wait as for `WakeAt`.
+    Ask { attempt: Attempt, wake_at: Now },
+    /// Coordinate the write on this node.
     CoordinateHere,
-    /// It ends.
+    /// Answer the client.
     Answer(Result<WriteAnswer, Failure>),
+}
+
+/// A request to one node to coordinate the write.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Attempt {
+    pub(super) to: NodeId,
+    pub(super) limits: Limits,
+    /// Whether no node that was asked before can have begun the write.
+    pub(super) is_first: bool,
 }
 
 /// The nodes that were asked to coordinate the write, and what they have reported.
 #[derive(Debug, Default)]
 pub(in crate::put) struct Forwarding {
-    /// After a replica has rejected the write, its `next_ask_at` is when silent replicas are given up.
+    /// The candidates, the nodes that were asked, and their time limits. After a replica has rejected the write,
+    /// `next_ask_at` is the time at which the write stops waiting for silent replicas.
     pub(super) nodes: Forwarder,
-    /// Nodes that were asked at a [bad moment](Reason::BadMoment).
+    /// Nodes that get another turn, because the request reached them too late or before they knew that they are
+    /// replicas.
     to_ask_again: NodeList,
     /// Nodes whose probe has ended without a reply.
     pub(super) unreachable: NodeList,
-    unmarked: Unmarked,
+    unmarked: UnmarkedAttempt,
     /// The number of nodes that may have begun the write, and whose result will not be known.
     in_doubt: usize,
     /// The answer of the replica that has carried out the write.
@@ -71,48 +94,48 @@ pub(in crate::put) struct Forwarding {
     stall: Stall,
 }
 
-/// The attempt that is not marked as a retry.
+/// The state of the one attempt that is not marked as a retry.
 #[derive(Debug, Default)]
 #[allow(clippy::large_enum_variant, reason = "there is one per forwarded write")]
-enum Unmarked {
+enum UnmarkedAttempt {
     #[default]
     None,
-    /// This node has it, and has not replied.
+    /// The attempt was sent to this node, which has not replied.
     Asked(NodeId),
-    /// It has succeeded while another attempt was under way. Its node is asked again, with the mark.
+    /// The attempt has succeeded while another one was under way. Its node is asked again, with the mark.
     Unconfirmed(WriteAnswer),
 }
 
-/// Whether a node has declined because it was [stalled](Reason::Stalled).
+/// Whether a node has declined because its disk was too slow or the bucket was fenced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::put) enum Stall {
     #[default]
     None,
-    /// One has, or this node's own store.
+    /// Another node or this node's own store has declined for that reason.
     Seen,
-    /// One has, and all others have declined too. The write begins anew at `next_ask_at`.
+    /// All other nodes have declined too. The write begins again at `next_ask_at`.
     Pausing,
 }
 
 impl Forwarding {
-    /// Begins with the nodes that may coordinate the write, in the order in which they are asked. Nodes behind this one are not
-    /// asked.
+    /// Begins with the nodes that may coordinate the write, in the order in which they are asked. If this node is one
+    /// of them, those after it are not asked.
     pub(super) fn new(candidates: NodeList, stall: Stall) -> Self {
         let mut forwarding = Self { stall, ..Self::default() };
         forwarding.nodes.begin(candidates);
         forwarding
     }
 
-    /// Asks these nodes instead of the candidates, except those that were asked before.
+    /// Replaces the candidates after the partition has moved. Nodes that were asked before are skipped.
     pub(super) fn replace_candidates(&mut self, candidates: NodeList) {
         self.to_ask_again.retain(|node| candidates.contains(node));
         self.nodes.replace_candidates(candidates);
     }
 
-    /// Whether a node that was asked may have the write.
+    /// Returns `Unknown` if a node that was asked may have the write.
     pub(in crate::put) fn outcome(&self) -> Outcome {
-        let is_unconfirmed = matches!(self.unmarked, Unmarked::Unconfirmed(_));
-        if is_unconfirmed || self.may_have_begun() > 0 { Outcome::Unknown } else { Outcome::NotApplied }
+        let is_unconfirmed = matches!(self.unmarked, UnmarkedAttempt::Unconfirmed(_));
+        if is_unconfirmed || self.possibly_begun() > 0 { Outcome::Unknown } else { Outcome::NotApplied }
     }
 
     /// Takes the answer of the replica that has carried out the write, if the client has not received it yet.
@@ -121,148 +144,195 @@ impl Forwarding {
     }
 
     /// Whether the pause after a stall is over.
-    pub(super) fn has_paused(&self, now: Now) -> bool {
+    pub(super) fn is_pause_over(&self, now: Now) -> bool {
         self.stall == Stall::Pausing && now >= self.nodes.next_ask_at
     }
 
     /// Asks the next node or gives up, if the time for that has come.
-    pub(super) fn on_wake(&mut self, context: &Context<'_>) -> Next {
-        // A late wake-up means that this node was stopped or starved. The replica's reply may be here already, unread, and a second
-        // attempt would be in vain.
+    pub(super) fn on_wake(&mut self, context: &ForwardContext<'_>) -> ForwardDecision {
+        // A late wake-up means that this node was stopped or starved. The replica's reply may have arrived and still be
+        // unread, so a second attempt could be unnecessary. Wait a little longer.
         let slack = context.timers.retry_pause();
         if context.now >= self.nodes.next_ask_at + slack {
             self.nodes.wait_until(context.now + slack);
         }
-        let is_due = self.nodes.advance(context.now);
+
+        let is_turn_over = self.nodes.advance(context.now);
         if self.written.is_some() {
             return self.succeed();
         }
-        if !is_due {
-            return Next::WakeAt(self.wake_at(context));
+        if !is_turn_over {
+            return ForwardDecision::WakeAt(self.wake_at(context));
         }
+
         if self.nodes.candidates.is_empty() {
             self.give_second_turns();
         }
         if self.may_ask_next(context) {
-            self.ask_next(context)
-        } else if self.is_rejected() || self.nodes.waiting.is_empty() {
-            self.in_doubt += self.nodes.waiting.drain(..).len();
-            self.give_up(context)
-        } else {
-            Next::WakeAt(self.wake_at(context))
+            return self.ask_next(context);
         }
+
+        if self.may_give_up() {
+            self.in_doubt += self.nodes.waiting.len();
+            self.nodes.waiting.clear();
+            return self.give_up(context);
+        }
+        ForwardDecision::WakeAt(self.wake_at(context))
     }
 
-    /// Handles the reply of a node that was asked, or the error that replaces it.
+    /// Handles the reply of a node that was asked, or the error that arrives instead.
     pub(super) fn on_reply(
         &mut self,
         from: NodeId,
         result: Result<ReplicaReply, ReplicaError>,
-        context: &Context<'_>,
-    ) -> Next {
-        if !self.nodes.take_reply(from, &result) {
-            return Next::Wait;
+        context: &ForwardContext<'_>,
+    ) -> ForwardDecision {
+        let was_expected = self.nodes.take_reply(from, &result);
+        if !was_expected {
+            return ForwardDecision::Wait;
         }
-        let is_unmarked = matches!(self.unmarked, Unmarked::Asked(node) if node == from);
+
+        let is_unmarked = matches!(self.unmarked, UnmarkedAttempt::Asked(node) if node == from);
         if is_unmarked {
-            self.unmarked = Unmarked::None;
+            self.unmarked = UnmarkedAttempt::None;
         }
-        let mut report = Report::of(result, context.plan.epoch);
-        if let Report::Written(answer) = &mut report {
-            // The receipt that this replica has found may come from another one that was asked for the same request.
-            answer.is_replayed &= self.written.is_none() && self.outcome() == Outcome::NotApplied;
-        }
-        match report {
-            // This node has asked A, and after a silence B. A succeeds, while B's attempt may be stored where no quorum sees it. The
-            // replicas soon forget the receipt of an unmarked attempt. B's could then surface as a write of its own, and bring back
-            // a value that the client has replaced. So A is asked again with the mark, which makes the receipt last (C17).
-            Report::Written(answer) if is_unmarked && self.written.is_none() && self.may_have_begun() > 0 => {
-                self.unmarked = Unmarked::Unconfirmed(answer);
-                self.nodes.candidates.push(from);
-                return self.ask_next(context);
+
+        match ForwardReport::of(result, context.plan.epoch) {
+            ForwardReport::Written(mut answer) => {
+                // The receipt that the replica has found may come from another attempt by this node. It then does not
+                // show that the client has retried.
+                if self.written.is_some() || self.outcome() != Outcome::NotApplied {
+                    answer.is_replayed = false;
+                }
+
+                if is_unmarked && self.written.is_none() && self.possibly_begun() > 0 {
+                    return self.confirm_with_mark(from, answer, context);
+                }
+                self.written = Some(answer);
             }
-            Report::Written(answer) => self.written = Some(answer),
-            Report::Declined(reason) => self.note_declined(from, reason, context),
-            Report::Rejected(failure) => self.final_failure = Some(failure),
-            // The time for a second round ends with the time to begin. A retry completes such a write.
-            Report::Failed(Failure::Unavailable { .. }) if self.nodes.repeat_brief(from) => self.in_doubt += 1,
-            // It has its votes, but a slow replica that it needed has used up that time (C22).
-            Report::Failed(Failure::Unavailable { required, acked, .. })
-                if acked >= required
-                    && is_unmarked
-                    && context.retry_completes
-                    && context.now < context.exclusive_until =>
-            {
+            ForwardReport::Declined(reason) => self.note_declined(from, reason, context),
+            ForwardReport::Rejected(failure) => self.final_failure = Some(failure),
+            ForwardReport::Failed(failure) => {
+                let may_complete = is_unmarked && context.retry_completes && context.now < context.exclusive_until;
                 self.in_doubt += 1;
-                self.nodes.candidates.push(from);
+
+                match failure {
+                    // A coordinator may start a second round only within its time to begin. If that time was too short
+                    // because the attempt was a brief one, a retry at the same node completes the write.
+                    Failure::Unavailable { .. } if self.nodes.repeat_brief(from) => {}
+                    // The coordinator has W votes, but a slow replica that it needed has used up that time (C22).
+                    Failure::Unavailable { required, acked, .. } if acked >= required && may_complete => {
+                        self.nodes.candidates.push(from);
+                    }
+                    _ => self.final_failure = Some(failure),
+                }
             }
-            Report::Failed(failure) => {
-                self.in_doubt += 1;
-                self.final_failure = Some(failure);
-            }
-            Report::Unknown => self.in_doubt += 1,
+            ForwardReport::Unknown => self.in_doubt += 1,
         }
-        if self.written.is_some() { self.succeed() } else { self.go_on(context) }
+
+        if self.written.is_some() { self.succeed() } else { self.continue_after_failure(context) }
     }
 
-    /// Handles the rejection by this node's own store, as that of any other replica.
-    pub(super) fn on_rejected_here(&mut self, failure: Failure, context: &Context<'_>) -> Next {
+    /// Holds back the success of the unmarked attempt, and asks its node again with the mark of a retry (C17):
+    ///
+    /// 1. This node asks A, and after a silence B.
+    /// 2. A succeeds, while B's attempt may be stored where no quorum sees it.
+    /// 3. The replicas soon forget the receipt of an unmarked attempt.
+    /// 4. B's attempt could then surface as a write of its own, and bring back a value that the client has replaced.
+    ///
+    /// The mark makes the replicas keep the receipt.
+    fn confirm_with_mark(
+        &mut self,
+        node: NodeId,
+        answer: WriteAnswer,
+        context: &ForwardContext<'_>,
+    ) -> ForwardDecision {
+        self.unmarked = UnmarkedAttempt::Unconfirmed(answer);
+        self.nodes.candidates.push(node);
+        self.ask_next(context)
+    }
+
+    /// Handles a rejection by this node's own store, like a rejection by any other replica.
+    pub(super) fn on_rejected_here(&mut self, failure: Failure, context: &ForwardContext<'_>) -> ForwardDecision {
         self.final_failure = Some(failure);
-        self.go_on(context)
+        self.continue_after_failure(context)
     }
 
-    fn note_declined(&mut self, from: NodeId, reason: Reason, context: &Context<'_>) {
-        // Every replica would load the same large value only to refuse, and a fallback would then write without it.
-        let is_turned_away = context.is_extra && matches!(reason, Reason::Told(Failure::Busy));
+    fn note_declined(&mut self, from: NodeId, reason: DeclineReason, context: &ForwardContext<'_>) {
+        // An extra line that is refused as busy is not offered to other nodes. Every replica would load the same large
+        // value only to refuse, and a fallback would then write without that value.
+        let is_turned_away = context.is_extra && matches!(reason, DeclineReason::Reported(Failure::Busy));
         if is_turned_away && self.outcome() == Outcome::NotApplied {
             self.final_failure = Some(Failure::Busy);
             return;
         }
+
         self.last_refusal = Some(context.plan.quorum.unavailable(Outcome::NotApplied));
-        let is_asked_again = reason.setback().is_some_and(|setback| self.nodes.ask_again(from, setback, context.now));
+
+        // A node that has lacked only time may be asked again at once.
+        if let Some(setback) = reason.setback() {
+            let is_asked_again = self.nodes.ask_again(from, setback, context.now);
+            if is_asked_again {
+                return;
+            }
+        }
+
         match reason {
-            _ if is_asked_again => {}
-            Reason::Expired | Reason::BadMoment => self.to_ask_again.push(from),
-            Reason::Stalled => self.stall = Stall::Seen,
-            Reason::Told(failure) => self.last_refusal = Some(failure),
-            Reason::Unavailable => {}
+            DeclineReason::Expired | DeclineReason::NotYetReplica => self.to_ask_again.push(from),
+            DeclineReason::Stalled => self.stall = Stall::Seen,
+            DeclineReason::Reported(failure) => self.last_refusal = Some(failure),
+            DeclineReason::Unavailable => {}
         }
     }
 
-    /// Decides after a reply that was no success.
-    fn go_on(&mut self, context: &Context<'_>) -> Next {
-        let is_waiting = !self.nodes.waiting.is_empty();
+    /// Decides after a reply that was not a success.
+    fn continue_after_failure(&mut self, context: &ForwardContext<'_>) -> ForwardDecision {
         if self.may_ask_next(context) {
             // A request whose connection broke may still arrive, and its node may begin until its time is over.
-            if self.nodes.may_begin() { Next::WakeAt(self.wake_at(context)) } else { self.ask_next(context) }
-        } else if is_waiting && self.is_rejected() {
-            // B reports that the condition has failed, while A is silent. A's attempt may be the very reason. If A declines
-            // soon, the client can have B's answer. Otherwise the outcome is unknown, and the client need not wait longer for that.
-            self.nodes.wait_until(context.now + context.timers.forward_patience());
-            Next::WakeAt(self.wake_at(context))
-        } else if is_waiting {
-            Next::Wait
-        } else if self.may_ask_again(context) {
-            // The request came too late everywhere, probably after a common stall. That is over soon.
-            self.nodes.wait_until(context.now + context.timers.retry_pause());
-            Next::WakeAt(self.nodes.next_ask_at)
-        } else if self.nodes.may_begin() {
-            Next::WakeAt(self.wake_at(context))
-        } else {
-            self.give_up(context)
+            if self.nodes.may_begin() {
+                return ForwardDecision::WakeAt(self.wake_at(context));
+            }
+            return self.ask_next(context);
         }
+
+        // 1. A is silent, so B is asked, and reports that the condition has failed.
+        // 2. A's attempt may be the very reason for that failure.
+        // 3. If A declines soon, the client gets B's answer. Otherwise the outcome is unknown, and the client need not
+        //    wait until its deadline to be told so.
+        let is_waiting = !self.nodes.waiting.is_empty();
+        if is_waiting && self.is_rejected() {
+            self.nodes.wait_until(context.now + context.timers.forward_patience());
+            return ForwardDecision::WakeAt(self.wake_at(context));
+        }
+        if is_waiting {
+            return ForwardDecision::Wait;
+        }
+
+        // The request came too late everywhere, probably after a stall of all nodes. Such a stall is soon over.
+        if self.may_ask_again(context) {
+            self.nodes.wait_until(context.now + context.timers.retry_pause());
+            return ForwardDecision::WakeAt(self.nodes.next_ask_at);
+        }
+
+        if self.nodes.may_begin() {
+            return ForwardDecision::WakeAt(self.wake_at(context));
+        }
+        self.give_up(context)
     }
 
-    /// Answers the client once no other replica can begin the write. That one would replace what the client writes next (C12).
-    fn succeed(&mut self) -> Next {
-        match self.written.take_if(|_| !self.nodes.may_begin()) {
-            Some(answer) => Next::Answer(Ok(answer)),
-            None => Next::WakeAt(self.nodes.next_ask_at),
+    /// Reports the success once no other replica can begin the write. Such a replica would replace what the client
+    /// writes next (C12).
+    fn succeed(&mut self) -> ForwardDecision {
+        if !self.nodes.may_begin()
+            && let Some(answer) = self.written.take()
+        {
+            return ForwardDecision::Answer(Ok(answer));
         }
+        ForwardDecision::WakeAt(self.nodes.next_ask_at)
     }
 
     /// The number of nodes that may have begun the write, and have not reported a success.
-    fn may_have_begun(&self) -> usize {
+    fn possibly_begun(&self) -> usize {
         self.nodes.waiting.len() + self.in_doubt
     }
 
@@ -271,110 +341,143 @@ impl Forwarding {
         self.final_failure.as_ref().is_some_and(|failure| failure.outcome() == Outcome::NotApplied)
     }
 
-    fn may_try_once_more(&self, context: &Context<'_>) -> bool {
-        let begun_max = if context.is_repeatable { BEGUN_MAX } else { 1 };
-        self.final_failure.is_none() && self.may_have_begun() < begun_max
+    /// Whether the write may end before its deadline if no further node can be asked.
+    fn may_give_up(&self) -> bool {
+        self.is_rejected() || self.nodes.waiting.is_empty()
     }
 
-    fn may_ask_next(&self, context: &Context<'_>) -> bool {
+    fn may_try_once_more(&self, context: &ForwardContext<'_>) -> bool {
+        let begun_max = if context.is_repeatable { BEGUN_MAX } else { 1 };
+        self.final_failure.is_none() && self.possibly_begun() < begun_max
+    }
+
+    fn may_ask_next(&self, context: &ForwardContext<'_>) -> bool {
         !self.nodes.candidates.is_empty() && self.may_try_once_more(context)
     }
 
-    fn may_ask_again(&self, context: &Context<'_>) -> bool {
+    fn may_ask_again(&self, context: &ForwardContext<'_>) -> bool {
         !self.to_ask_again.is_empty() && self.may_try_once_more(context)
     }
 
+    /// Makes the nodes in `to_ask_again` the next candidates. Candidates are taken from the end of their list.
     fn give_second_turns(&mut self) {
         self.nodes.candidates.extend(self.to_ask_again.drain(..).rev());
     }
 
-    pub(super) fn ask_next(&mut self, context: &Context<'_>) -> Next {
+    pub(super) fn ask_next(&mut self, context: &ForwardContext<'_>) -> ForwardDecision {
         let this = context.plan.this;
-        if self.nodes.candidates.last() == Some(&this) {
-            // All replicas have found the request late. If this node now coordinated as a fallback, it would count none of them, and
-            // could fail although they are alive. So each gets a second turn first.
-            self.to_ask_again.retain(|node| self.nodes.asked.iter().filter(|&asked| asked == node).count() == 1);
+
+        // The replicas may all have found the request late. If this node now coordinated as a fallback, it would count
+        // none of them, and could fail although they are alive. So each one that was asked only once gets a second turn
+        // first.
+        let is_this_next = self.nodes.candidates.last() == Some(&this);
+        if is_this_next {
+            let times_asked = |node: &NodeId| self.nodes.asked.iter().filter(|&asked| asked == node).count();
+            self.to_ask_again.retain(|node| times_asked(node) == 1);
             self.give_second_turns();
         }
+
         if self.nodes.candidates.is_empty() {
             return self.give_up(context);
         }
+
         match self.take_candidate(context) {
-            Some(to) if to == this => Next::CoordinateHere,
+            Some(to) if to == this => ForwardDecision::CoordinateHere,
             Some(to) => self.ask(to, context),
             None => {
                 self.give_second_turns();
                 self.nodes.wait_until(context.now + context.timers.retry_pause());
-                Next::WakeAt(self.wake_at(context))
+                ForwardDecision::WakeAt(self.wake_at(context))
             }
         }
     }
 
-    fn ask(&mut self, to: NodeId, context: &Context<'_>) -> Next {
+    fn ask(&mut self, to: NodeId, context: &ForwardContext<'_>) -> ForwardDecision {
         let is_first = self.outcome() == Outcome::NotApplied;
-        assert!(is_first || context.is_repeatable, "C1: two owners get a write only if their attempts count as one");
+        assert!(is_first || context.is_repeatable, "C1: two replicas get a write only if their attempts count as one");
         if is_first && context.is_first_unmarked {
-            self.unmarked = Unmarked::Asked(to);
+            self.unmarked = UnmarkedAttempt::Asked(to);
         }
+
         let limits = self.nodes.ask(to, &context.plan.scope.view, context.timers, context.now, context.deadline);
-        Next::Ask { to, limits, is_first, wake_at: self.wake_at(context) }
+        ForwardDecision::Ask { attempt: Attempt { to, limits, is_first }, wake_at: self.wake_at(context) }
     }
 
-    /// Takes the first candidate that its probe has not found missing. Returns `None` if it is better to wait for a reply.
-    fn take_candidate(&mut self, context: &Context<'_>) -> Option<NodeId> {
-        let is_silent = |node: &NodeId| context.steps.awaits(*node, Task::Probe);
-        let is_there = |node: &NodeId| !is_silent(node) && !self.unreachable.contains(node);
+    /// Takes the next candidate that seems reachable and could succeed. Returns `None` if it is better to wait for a
+    /// reply.
+    fn take_candidate(&mut self, context: &ForwardContext<'_>) -> Option<NodeId> {
         let candidates = &self.nodes.candidates;
-        let could_succeed = |node: &NodeId| self.could_reach_w(*node, is_there, context);
-        let best = candidates.iter().rposition(|node| is_there(node) && could_succeed(node));
-        let may_hear_more = !self.nodes.waiting.is_empty() || candidates.iter().any(is_silent);
-        let index = match best {
-            Some(index) => index,
-            // A slow node can still carry the write out, whereas a fallback would fail it.
-            None if may_hear_more => return None,
-            // A probe travels on another connection than the write, so that may get through.
-            None => candidates.len() - 1,
-        };
-        Some(self.nodes.candidates.remove(index))
+        let is_promising = |&node: &NodeId| self.seems_reachable(node, context) && self.could_reach_w(node, context);
+        if let Some(index) = candidates.iter().rposition(is_promising) {
+            return Some(self.nodes.candidates.remove(index));
+        }
+
+        // A slow node can still carry out the write, whereas a fallback would fail it.
+        let awaits_probe = candidates.iter().any(|&node| context.steps.awaits(node, Task::Probe));
+        if !self.nodes.waiting.is_empty() || awaits_probe {
+            return None;
+        }
+
+        // A probe travels on another connection than the write, so the write may still get through.
+        self.nodes.candidates.pop()
     }
 
-    /// Whether enough nodes are there for this coordinator. A fallback counts no replica, and this node none that it has asked.
-    fn could_reach_w(&self, node: NodeId, is_there: impl Fn(&NodeId) -> bool, context: &Context<'_>) -> bool {
-        let is_excluded = |other: &NodeId| node == context.plan.this && self.nodes.asked.contains(other);
-        let helpers = context.fallbacks.iter().filter(|other| is_there(other) && !is_excluded(other));
-        !context.fallbacks.contains(&node) || helpers.count() >= context.plan.quorum.required().into()
+    /// Whether the node has answered its probe, or was not probed.
+    fn seems_reachable(&self, node: NodeId, context: &ForwardContext<'_>) -> bool {
+        !context.steps.awaits(node, Task::Probe) && !self.unreachable.contains(&node)
+    }
+
+    /// Whether a coordinator could get W votes. Only a fallback is in doubt, because it counts only other fallbacks.
+    fn could_reach_w(&self, coordinator: NodeId, context: &ForwardContext<'_>) -> bool {
+        if !context.fallbacks.contains(&coordinator) {
+            return true;
+        }
+
+        // If this node coordinates, it does not use the fallbacks that it has already asked to coordinate.
+        let is_excluded = |node: NodeId| coordinator == context.plan.this && self.nodes.asked.contains(&node);
+        let usable =
+            context.fallbacks.iter().filter(|&&node| self.seems_reachable(node, context) && !is_excluded(node));
+        usable.count() >= context.plan.quorum.required().into()
     }
 
     /// When there is something to do without a further reply.
-    fn wake_at(&self, context: &Context<'_>) -> Now {
+    fn wake_at(&self, context: &ForwardContext<'_>) -> Now {
         let may_ask = self.may_ask_next(context) || self.may_ask_again(context);
-        let may_give_up = self.is_rejected() || self.nodes.waiting.is_empty();
-        if may_ask || may_give_up { self.nodes.next_ask_at } else { context.deadline }
+        if may_ask || self.may_give_up() { self.nodes.next_ask_at } else { context.deadline }
     }
 
     /// Decides when no node is left to ask or to wait for.
-    fn give_up(&mut self, context: &Context<'_>) -> Next {
+    fn give_up(&mut self, context: &ForwardContext<'_>) -> ForwardDecision {
         assert!(self.nodes.waiting.is_empty(), "C3: a silent node counts as one that may have the write");
+
         if self.in_doubt > 0 {
-            // A rejection says that nothing was written, but that is true only of its own replica.
-            let failed = self.final_failure.take().filter(|failure| failure.outcome() == Outcome::Unknown);
-            return Next::Answer(Err(failed.unwrap_or_else(|| context.plan.quorum.unavailable(Outcome::Unknown))));
+            let failure = match self.final_failure.take() {
+                Some(failure) if failure.outcome() == Outcome::Unknown => failure,
+                // A rejection says that nothing was written, but that is true only of the replica that sent it.
+                _ => context.plan.quorum.unavailable(Outcome::Unknown),
+            };
+            return ForwardDecision::Answer(Err(failure));
         }
-        if let Unmarked::Unconfirmed(answer) = std::mem::take(&mut self.unmarked) {
-            // No other attempt was carried out after all.
-            return Next::Answer(Ok(answer));
+
+        // No other attempt was carried out after all, so the unmarked attempt needs no confirmation.
+        if let UnmarkedAttempt::Unconfirmed(answer) = std::mem::take(&mut self.unmarked) {
+            return ForwardDecision::Answer(Ok(answer));
         }
+
         if let Some(rejection) = self.final_failure.take() {
-            return Next::Answer(Err(rejection));
+            return ForwardDecision::Answer(Err(rejection));
         }
-        // A bucket is fenced for a moment while its mode changes. Without the pause, every write of that moment would fail.
+
+        // A bucket is fenced for a moment while its mode changes. Without the pause, every write would fail meanwhile.
         let again_at = context.now + context.timers.retry_pause();
-        if self.stall != Stall::None && again_at < context.exclusive_until.min(context.deadline) {
+        let client_waits_until = context.exclusive_until.min(context.deadline);
+        if self.stall != Stall::None && again_at < client_waits_until {
             self.stall = Stall::Pausing;
             self.nodes.wait_until(again_at);
-            return Next::WakeAt(again_at);
+            return ForwardDecision::WakeAt(again_at);
         }
-        let refusal = self.last_refusal.take();
-        Next::Answer(Err(refusal.unwrap_or_else(|| context.plan.quorum.unavailable(Outcome::NotApplied))))
+
+        let refusal = self.last_refusal.take().unwrap_or_else(|| context.plan.quorum.unavailable(Outcome::NotApplied));
+        ForwardDecision::Answer(Err(refusal))
     }
 }

@@ -1,4 +1,8 @@
-//! The nodes that may coordinate a write, in the order in which they are asked.
+//! Chooses the nodes that may coordinate a write, and the order in which they are asked.
+//!
+//! Any replica can coordinate an ordinary write, so the nearest one is asked first. In a sloppy quorum the fallbacks
+//! follow. A conditional write goes to the key's *evaluator*, which is the replica that all nodes choose for conditions
+//! on that key. So does a *serial* write, which has no condition but must not race with writes that have one.
 
 use rondo_ring::NodeId;
 use rondo_ring::view::NodeList;
@@ -13,7 +17,7 @@ impl Write {
         self.kind.is_conditional() || self.request.locality.is_serial
     }
 
-    /// The votes that any coordinator of the write needs.
+    /// The votes that any coordinator of the write needs. They decide whether a slow replica can be passed over.
     pub(in crate::put) fn votes_of_coordinator(&self) -> Votes {
         if self.kind.is_conditional() {
             return Votes::Majority;
@@ -30,28 +34,33 @@ impl Write {
         self.goes_to_evaluator() && is_from_client && self.evaluators().first() != Some(&self.plan.this)
     }
 
-    /// Whether another node has sent the write to this node as a fallback. It does so in a sloppy quorum if it has reached no
-    /// replica.
+    /// Whether another node has sent the write to this node as a fallback. That happens in a sloppy quorum, if the
+    /// sender has reached no replica.
     pub(in crate::put) fn is_sent_to_fallback(&self) -> bool {
         matches!(self.request.origin, Origin::Peer { .. }) && self.fallbacks.available().contains(&self.plan.this)
     }
 
     /// The nodes that may coordinate the write. The list ends with this node if it is one of them.
     pub(in crate::put) fn coordinators(&self) -> NodeList {
-        let mut nodes = if self.kind.is_conditional() {
-            self.evaluators()
-        } else if self.request.locality.is_serial {
-            self.evaluators().into_iter().chain(self.fallbacks.available().iter().rev().copied()).collect()
-        } else if self.plan.owns() {
-            NodeList::from([self.plan.this])
-        } else {
-            let mut nodes = self.reachable_coordinators();
-            nodes.extend(self.fallbacks.available().iter().rev().copied());
-            nodes
-        };
+        let mut nodes = self.all_coordinators();
         if let Some(index) = nodes.iter().position(|&node| node == self.plan.this) {
             nodes.truncate(index + 1);
         }
+        nodes
+    }
+
+    fn all_coordinators(&self) -> NodeList {
+        if self.kind.is_conditional() {
+            return self.evaluators();
+        }
+
+        let is_serial = self.request.locality.is_serial;
+        if !is_serial && self.plan.owns() {
+            return NodeList::from([self.plan.this]);
+        }
+
+        let mut nodes = if is_serial { self.evaluators() } else { self.reachable_coordinators() };
+        nodes.extend(self.fallbacks.best_first());
         nodes
     }
 
@@ -62,7 +71,7 @@ impl Write {
         replicas
     }
 
-    /// The replicas that may judge a condition, in an order that is the same on every node (C13).
+    /// The replicas that may evaluate a condition, in an order that is the same on every node (C13).
     fn evaluators(&self) -> NodeList {
         let mut replicas = self.plan.leaders();
         replicas.retain(|replica| self.may_coordinate(*replica));
@@ -74,9 +83,14 @@ impl Write {
         self.plan.reachable_in_read_set().into_iter().filter(|&replica| self.may_coordinate(replica)).collect()
     }
 
-    /// Whether a replica may coordinate the write. One in another site could only pass a local write back, unless fallbacks count.
+    /// Whether a replica may coordinate the write.
     pub(in crate::put) fn may_coordinate(&self, replica: NodeId) -> bool {
-        let takes_any = self.request.quorum == QuorumKind::Sloppy && !self.kind.is_conditional();
-        takes_any || !self.request.stays_in_site() || self.plan.quorum.counts(replica)
+        let fallbacks_count = self.request.quorum == QuorumKind::Sloppy && !self.kind.is_conditional();
+        if fallbacks_count || !self.request.stays_in_site() {
+            return true;
+        }
+
+        // The write needs replicas in the client's site, so a replica in another site could only send it back there.
+        self.plan.quorum.counts(replica)
     }
 }

@@ -1,23 +1,30 @@
-//! Finds out which nodes can take a forwarded sloppy write (C18).
+//! Finds out which nodes can take a forwarded sloppy write, so that the write can skip several silent nodes quickly
+//! (C18).
 //!
-//! Only one node at a time may begin the write, so each silent one would cost the client a whole patience. If the first is
-//! late, all others therefore get a read of the key. The write then goes only to nodes that have replied.
+//! Only one node at a time may begin the write, so each silent node would cost the client a whole timeout. If the first
+//! node is late, all other candidates therefore get a *probe*, which is a read of the key. The write then goes only to
+//! nodes that have replied.
 //!
-//! A probe that fails counts like a silent one. In a cut, the connection for reads is given up after two seconds, and that for
-//! forwarded writes after ten. In between, a probe fails at once, and the write would vanish.
+//! A probe that fails counts like one that gets no reply. When a link is cut, the connection for reads is closed after
+//! two seconds, but the connection for forwarded writes only after ten. In between, a probe fails at once, whereas the
+//! write would be sent and lost.
 
 use rondo_ring::NodeId;
 
 use crate::message::{ReplicaRequest, Want};
-use crate::plan::FOR_SILENCE_MAX;
+use crate::plan::FALLBACKS_FOR_SILENCE_MAX;
 use crate::put::{Phase, Task, Write};
 use crate::{Action, Actions, Now};
 
 impl Write {
-    /// When the probes are due: after half of the patience. `None` if they were sent, or if no fallback may coordinate the write.
+    /// When the probes are due: after half of the time that the first node has. `None` if they were already sent, or if
+    /// no fallback may coordinate the write.
     pub(super) fn probes_due_at(&self) -> Option<Now> {
-        let has_fallbacks = !self.fallbacks.available().is_empty() && !self.kind.is_conditional();
-        (has_fallbacks && !self.has_probed).then(|| self.began + self.timers.forward_patience() / 2)
+        let fallback_may_coordinate = !self.fallbacks.available().is_empty() && !self.kind.is_conditional();
+        if !fallback_may_coordinate || self.has_probed {
+            return None;
+        }
+        Some(self.began + self.timers.forward_patience() / 2)
     }
 
     /// Notes that a probe has ended without a reply.
@@ -27,14 +34,19 @@ impl Write {
         }
     }
 
-    /// Probes the nodes that were not asked yet.
+    /// Probes the replicas and the best fallbacks, except those that were already asked to coordinate the write.
     pub(super) fn send_probes(&mut self, actions: &mut Actions) {
         let Phase::Forwarding(forwarding) = &self.phase else { return };
         self.has_probed = true;
+
         let replicas = self.plan.reachable_in_read_set().into_iter().map(|node| (node, Want::Digest));
-        let fallbacks = self.fallbacks.available().iter().rev().take(FOR_SILENCE_MAX).map(|&node| (node, Want::Hinted));
-        let is_unasked = |(node, _): &(NodeId, Want)| *node != self.plan.this && !forwarding.nodes.asked.contains(node);
-        for (to, want) in replicas.chain(fallbacks).filter(is_unasked) {
+        let fallbacks = self.fallbacks.best_first().take(FALLBACKS_FOR_SILENCE_MAX).map(|node| (node, Want::Hinted));
+
+        for (to, want) in replicas.chain(fallbacks) {
+            if to == self.plan.this || forwarding.nodes.asked.contains(&to) {
+                continue;
+            }
+
             let step = self.steps.open(to, Task::Probe);
             let request = ReplicaRequest::Read { key: self.request.key.clone(), want };
             actions.push(Action::Send { step, to, request, deadline: self.request.deadline });

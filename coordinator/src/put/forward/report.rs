@@ -1,4 +1,8 @@
-//! What the reply to a forwarded write says about the write.
+//! Interprets the reply to a forwarded write.
+//!
+//! The forwarding node has to know two things: whether the node that it asked may have stored the write, and whether
+//! another node could do better. This file reduces the many possible replies and errors to the few cases that
+//! `attempts.rs` decides on.
 
 use rondo_ring::Epoch;
 
@@ -6,14 +10,15 @@ use crate::answer::{Failure, Outcome, WriteAnswer};
 use crate::forwarder::Setback;
 use crate::message::{Refusal, ReplicaError, ReplicaReply};
 
-/// What a node has done that was asked to coordinate the write.
+/// What a node did after it was asked to coordinate the write.
 #[derive(Debug)]
-pub(super) enum Report {
+pub(super) enum ForwardReport {
     /// It has carried the write out.
     Written(WriteAnswer),
     /// It has not begun, for a reason of its own. Another node may do better.
-    Declined(Reason),
-    /// It has judged the request, and written nothing. Every other replica would say the same.
+    Declined(DeclineReason),
+    /// It has rejected the request, for example because its condition failed, and has written nothing. Every other
+    /// replica would do the same.
     Rejected(Failure),
     /// It has begun, and has not reached W. So it may have the write, whatever another replica reports later.
     Failed(Failure),
@@ -23,43 +28,45 @@ pub(super) enum Report {
 
 /// Why a node has not begun the write.
 #[derive(Debug)]
-pub(super) enum Reason {
-    /// The request has come too late. It may be asked again.
+pub(super) enum DeclineReason {
+    /// The request has arrived too late. The node may be asked again.
     Expired,
     /// The node does not know yet that it is a replica. It may be asked again.
-    BadMoment,
-    /// Its disk was too slow, or the bucket was fenced. If no other node does better, the write begins anew.
+    NotYetReplica,
+    /// Its disk was too slow, or the bucket was fenced. If no other node does better, the write begins again.
     Stalled,
     /// A failure that the client can act on, if no other node does better.
-    Told(Failure),
-    /// It cannot be reached, or its disk is full or damaged. The client learns only that too few replicas are available.
+    Reported(Failure),
+    /// It cannot be reached, or its disk is full or damaged. The client learns only that too few replicas are
+    /// available.
     Unavailable,
 }
 
-impl Reason {
-    /// `None` if more time would not have helped.
+impl DeclineReason {
+    /// How the node has run out of time. `None` if more time would not have helped.
     pub(super) fn setback(&self) -> Option<Setback> {
         match self {
             Self::Expired => Some(Setback::Expired),
             // Asking again would add to its load.
-            Self::Told(Failure::Busy) => None,
-            Self::Stalled | Self::Told(_) => Some(Setback::Unfinished),
-            Self::BadMoment | Self::Unavailable => None,
+            Self::Reported(Failure::Busy) => None,
+            Self::Stalled | Self::Reported(_) => Some(Setback::Unfinished),
+            Self::NotYetReplica | Self::Unavailable => None,
         }
     }
 }
 
-impl Report {
-    /// `epoch` is that of the replicas that are asked.
+impl ForwardReport {
+    /// Classifies a reply. `epoch` is the epoch for which the write is planned.
     pub(super) fn of(result: Result<ReplicaReply, ReplicaError>, epoch: Epoch) -> Self {
         match result {
             Ok(ReplicaReply::Forwarded(Ok(answer))) => Self::Written(answer),
             Ok(ReplicaReply::Forwarded(Err(failure))) => Self::of_failure(failure, epoch),
-            Ok(ReplicaReply::Refused(Refusal::Busy)) => Self::Declined(Reason::Told(Failure::Busy)),
-            Ok(ReplicaReply::Refused(Refusal::Expired)) => Self::Declined(Reason::Expired),
-            Ok(ReplicaReply::Refused(_)) | Err(ReplicaError::NotSent) => Self::Declined(Reason::Unavailable),
+            Ok(ReplicaReply::Refused(Refusal::Busy)) => Self::Declined(DeclineReason::Reported(Failure::Busy)),
+            Ok(ReplicaReply::Refused(Refusal::Expired)) => Self::Declined(DeclineReason::Expired),
+            Ok(ReplicaReply::Refused(_)) | Err(ReplicaError::NotSent) => Self::Declined(DeclineReason::Unavailable),
             Err(ReplicaError::Lost | ReplicaError::TimedOut) => Self::Unknown,
-            // None of these answers a forwarded write.
+
+            // None of these is a valid reply to a forwarded write.
             Ok(
                 ReplicaReply::Merged
                 | ReplicaReply::MergedConcurrent(_)
@@ -75,21 +82,24 @@ impl Report {
 
     fn of_failure(failure: Failure, epoch: Epoch) -> Self {
         match failure {
-            Failure::Moved(replicas) if replicas.since < epoch => Self::Declined(Reason::BadMoment),
-            Failure::Moved(_) | Failure::LowDisk => Self::Declined(Reason::Unavailable),
-            // The cause may be that replica's disk or its view, and not the quorum.
+            Failure::Moved(replicas) if replicas.since < epoch => Self::Declined(DeclineReason::NotYetReplica),
+            Failure::Moved(_) | Failure::LowDisk => Self::Declined(DeclineReason::Unavailable),
+            // The cause may be this one replica's disk or its view of the cluster, so another replica may succeed.
             Failure::Busy | Failure::Unavailable { outcome: Outcome::NotApplied, .. } => {
-                Self::Declined(Reason::Told(failure))
+                Self::Declined(DeclineReason::Reported(failure))
             }
-            Failure::TimedOut { outcome: Outcome::NotApplied, .. } => Self::Declined(Reason::Stalled),
+            Failure::TimedOut { outcome: Outcome::NotApplied, .. } => Self::Declined(DeclineReason::Stalled),
+
             Failure::Unavailable { .. } | Failure::TimedOut { .. } => Self::Failed(failure),
+
             Failure::TooManySiblings { .. }
             | Failure::ConditionFailed { .. }
             | Failure::IdempotencyKeyReused
             | Failure::OutcomeForgotten
             | Failure::Overtaken
             | Failure::Document(_) => Self::Rejected(failure),
-            // None of these answers a write.
+
+            // A write never fails in these ways.
             Failure::ContextNotReached
             | Failure::NotANumber
             | Failure::Locked(_)
