@@ -6,7 +6,7 @@
 //! 1. `base`: panics, background tasks, the event history, and limits on memory and traffic.
 //! 2. `catalogue`: the bucket properties and access tokens that are in force.
 //! 3. `membership`: gossip, the decisions on topology and catalogue, and their files.
-//! 4. `control`: the side of the control connections that asks other nodes.
+//! 4. `control`: how control messages are defined and framed, and sending them to other nodes.
 //! 5. `request`: the work of a coordinator and of a replica, and watches.
 //! 6. `background`: repairs, hints, transfers, backups, and surveys of buckets and regions.
 //! 7. `observe`: metrics, reports and health checks.

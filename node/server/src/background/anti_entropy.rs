@@ -36,7 +36,8 @@ use crate::background::merge::{self, Sender};
 use crate::background::pace::Pace;
 use crate::base::workers::Worker;
 use crate::catalogue::buckets::Buckets;
-use crate::control::PeerControl;
+use crate::control::messages::RepairMessage;
+use crate::control::{PeerControl, RawPayload};
 use crate::membership::Membership;
 use crate::request::drive::Driver;
 use crate::time::Clock;
@@ -386,12 +387,13 @@ impl AntiEntropy {
     /// Returns the answer, and how long the other node wants this one to pause before the next page.
     pub(crate) async fn ask(&self, peer: NodeId, question: &Question) -> Option<(Answer, Duration)> {
         self.note(question);
-        let body = question.encode();
+        let body = RawPayload::from(question.encode());
         self.totals.bytes_sent.fetch_add(body.len() as u64, Ordering::Relaxed);
 
         let carries_values = LargeRepairs::carries_values(question);
         let _under_way = carries_values.then(|| self.large_repairs.begin_page(peer, self.clock.now()));
-        let answer = self.peers.repair(peer, question, &body).await?;
+        let limit = RepairMessage::time_limit_for(question);
+        let answer = self.peers.send_within::<RepairMessage>(peer, &body, limit).await?;
 
         self.totals.bytes_received.fetch_add(answer.len() as u64, Ordering::Relaxed);
         if carries_values {

@@ -33,7 +33,7 @@ use crate::background::usage::UsageCounter;
 use crate::base::events::EventLog;
 use crate::catalogue::access::AccessTokens;
 use crate::catalogue::buckets::Buckets;
-use crate::control::PeerControl;
+use crate::control::{ControlMessage, PeerControl, RawPayload};
 use crate::membership::Membership;
 use crate::time::Clock;
 use hold::Holds;
@@ -101,6 +101,16 @@ pub enum BackupError {
     /// Too few replicas still hold the snapshot that a request names.
     #[error("too few members still hold the snapshot")]
     SnapshotLost,
+}
+
+/// The control message for backups. It is sent with a time limit that suits the request.
+pub(crate) struct BackupMessage;
+
+impl ControlMessage for BackupMessage {
+    const TAG: u8 = 11;
+    type Request = Question;
+    /// The type depends on the request.
+    type Response = RawPayload;
 }
 
 /// A question about backups. These types are the wire format (postcard).
@@ -355,12 +365,11 @@ impl Backups {
     }
 
     async fn ask<T: DeserializeOwned>(&self, node: NodeId, question: &Question, limit: Duration) -> Option<T> {
-        decode(&self.parts.peers.backup(node, &encode(question), limit).await?)
+        decode(&self.parts.peers.send_within::<BackupMessage>(node, question, limit).await?)
     }
 
     /// Answers a question of another node.
-    pub(crate) async fn answer(self: &Arc<Self>, question: &[u8]) -> Vec<u8> {
-        let Some(question) = decode(question) else { return Vec::new() };
+    pub(crate) async fn answer(self: &Arc<Self>, question: Question) -> Vec<u8> {
         let backups = self.clone();
         // A page may need the connections of the control thread.
         let answering = self.control.spawn(rondo_host::task(async move {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rondo_antientropy::handoff::{PAGE_BYTES_MAX, PAGE_ROWS_MAX};
 use rondo_antientropy::round::PARTITIONS_MAX;
-use rondo_api::backup::{decode, encode};
+use rondo_api::backup::decode;
 use rondo_api::reports::{NodeReport, Question};
 use rondo_host::spawn_blocking;
 use rondo_ring::{Liveness, NodeId, PartitionId, Replication, View};
@@ -25,6 +25,7 @@ use crate::background::anti_entropy::AntiEntropy;
 use crate::base::drain::{DrainNumber, DrainState, Handover};
 use crate::base::workers::Worker;
 use crate::catalogue::buckets::Buckets;
+use crate::control::messages::OverviewMessage;
 use crate::time::Clock;
 
 /// The pause before a step is tried again.
@@ -241,7 +242,7 @@ impl Job<'_> {
     ///
     /// So a drained peer does not count. One that is drained later hands these rows over itself.
     async fn stays(&self, peer: NodeId) -> bool {
-        let answer = self.anti_entropy.peers.overview(peer, &encode(&Question::Report)).await;
+        let answer = self.anti_entropy.peers.send::<OverviewMessage>(peer, &Question::Report).await;
         let report = answer.and_then(|answer| decode::<NodeReport>(&answer));
 
         report.is_some_and(|report| !report.is_drained)

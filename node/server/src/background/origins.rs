@@ -10,7 +10,8 @@ use rondo_storage::store::feed::Origin;
 
 use super::merge::Origins;
 use crate::catalogue::buckets::Buckets;
-use crate::control::PeerControl;
+use crate::control::messages::OriginsMessage;
+use crate::control::{PeerControl, RawPayload, encode};
 
 /// The maximum number of keys in one question.
 const KEYS_MAX: usize = 4_096;
@@ -46,8 +47,11 @@ pub(super) async fn of(
 }
 
 async fn ask(peers: &PeerControl, source: NodeId, rows: &[Bytes]) -> Vec<Option<Origin>> {
+    let request = RawPayload::from(encode(&rows));
     for _ in 0..ATTEMPTS_MAX {
-        if let Some(origins) = peers.origins(source, rows).await.filter(|origins| origins.len() == rows.len()) {
+        if let Some(origins) = peers.send::<OriginsMessage>(source, &request).await
+            && origins.len() == rows.len()
+        {
             reached("origins of moved rows");
             return origins;
         }

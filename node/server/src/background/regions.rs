@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rondo_api::backup::{decode, encode};
+use rondo_api::backup::decode;
 use rondo_api::reports::{Holdings, Question};
 use rondo_host::spawn_blocking;
 use rondo_ring::{Liveness, NodeId, View};
@@ -17,6 +17,7 @@ use rondo_storage::store::Store;
 use crate::base::workers::Worker;
 use crate::catalogue::quorums::Quorums;
 use crate::control::PeerControl;
+use crate::control::messages::OverviewMessage;
 use crate::membership::Membership;
 
 /// Pause between two turns of questions.
@@ -105,7 +106,7 @@ impl RegionWatch {
         let regions = view.topology().regions();
         let asked = Vec::from_iter(regions.iter().flat_map(|region| self.due(view, region, turn)));
         let asking = self.peers.ask_each(asked.iter().copied(), |peers, node| async move {
-            Some((node, peers.overview(node, &encode(&Question::Holdings)).await?))
+            Some((node, peers.send::<OverviewMessage>(node, &Question::Holdings).await?))
         });
         let answers = BTreeMap::from_iter(asking.join_all().await.into_iter().flatten());
         // The answer of an earlier release is empty.

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use rondo_coordinator::Now;
 use rondo_host::spawn_blocking;
 use rondo_ring::{KeyGroup, Liveness, NodeId, PartitionCount, PartitionId, PartitionSet, View};
@@ -24,7 +25,8 @@ use tokio::time::timeout;
 use crate::background::pace::Pace;
 use crate::base::workers::Worker;
 use crate::catalogue::buckets::Buckets;
-use crate::control::{PeerControl, encode};
+use crate::control::messages::SLOW_REQUEST_LIMIT;
+use crate::control::{ControlMessage, PeerControl, encode, framed};
 use crate::membership::Membership;
 use crate::time::Clock;
 
@@ -45,6 +47,27 @@ const SURVEY_LIMITS: CountLimits = CountLimits { rows: 400_000, bytes: 256 << 20
 /// The pause after a survey is this many times as long as it took, and at least the minimum.
 const SURVEY_PAUSE_FACTOR: u32 = 200;
 const SURVEY_PAUSE_MIN: Duration = Duration::from_secs(10);
+
+/// The control message that requests what the buckets hold in the receiver's partitions. A receiver that has no count
+/// responds without a payload.
+pub(crate) struct UsageMessage;
+
+impl ControlMessage for UsageMessage {
+    const TAG: u8 = 10;
+    const TIME_LIMIT: Duration = SLOW_REQUEST_LIMIT;
+    const CHECKS_RESPONSIVENESS: bool = true;
+    type Request = ();
+    type Response = NodeUsage;
+
+    /// The stored bytes of the buckets follow the serialised struct, because releases before 0.5.0 do not know them.
+    fn frame_response(usage: NodeUsage) -> Bytes {
+        framed(Self::TAG, &usage.encode())
+    }
+
+    fn decode_response(payload: Bytes) -> Option<NodeUsage> {
+        NodeUsage::decode(&payload)
+    }
+}
 
 /// What the partitions hold that one node leads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -214,7 +237,7 @@ impl UsageCounter {
         let is_asked = |node: &NodeId| *node != view.this() && view.liveness(*node) != Liveness::Down;
         let others = view.topology().members().iter().map(|member| member.id).filter(is_asked);
         let asked =
-            self.peers.ask_each(others, |peers, node| async move { NodeUsage::decode(&peers.usage(node).await?) });
+            self.peers.ask_each(others, |peers, node| async move { peers.send::<UsageMessage>(node, &()).await });
         let own = self.usage().await;
         let counts = asked.join_all().await.into_iter().chain([own]).flatten().collect();
         let set = self.properties.all().into_iter().map(|(name, _)| name);

@@ -15,7 +15,8 @@ use rondo_ring::{ClusterVersion, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::control::{decode_answer, encode_with_report};
+use crate::control::ControlMessage;
+use crate::control::messages::MembershipMessage;
 use crate::error::ServerError;
 use crate::lifecycle::fork::NOWHERE;
 use crate::membership::files::Files;
@@ -115,13 +116,14 @@ impl Search {
     async fn ask(self, address: String) -> Option<(String, Answer)> {
         // A member that asks to join is told the records of all. Without a name, a node that is none is not admitted.
         let nameless = NodeInfo { name: String::new(), ..self.last.clone() };
-        let question =
-            encode_with_report(&self.network, None, &Message::Join(Box::new(nameless), ClusterVersion::HIGHEST));
+        let join = Message::Join(Box::new(nameless), ClusterVersion::HIGHEST);
+        let payload = MembershipMessage::encode_with_report(&self.network, None, &join);
+        let question = MembershipMessage::frame_request(&payload);
         let control = Control::new(&self.network);
         for socket in self.sockets(&address).await?.into_iter().filter(|socket| !is_own(*socket, self.bound)) {
             if let Ok((from, answer)) = control.call_address(&socket.to_string(), question.clone(), ANSWER_LIMIT).await
             {
-                let record = match decode_answer(&self.network, from, &answer) {
+                let record = match MembershipMessage::read_response(&self.network, from, &answer) {
                     Some(Message::Admitted(admission)) => {
                         admission.members.into_iter().find(|info| info.id == self.last.id)
                     }

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::background::merge::{self, Sender};
 use crate::control::PeerControl;
+use crate::control::messages::DiskRecordMessage;
 use crate::membership::Membership;
 
 /// How long a starting node waits for the answers of all other members, and for the first answer.
@@ -59,7 +60,7 @@ impl DiskRecords {
     }
 
     async fn ask_one(self, node: NodeId) -> Option<(NodeId, DiskRecord)> {
-        Some((node, self.peers.disk_record(node, Token(0)).await?))
+        Some((node, self.peers.send::<DiskRecordMessage>(node, &Token(0)).await?))
     }
 
     /// Merges the writes that this disk may lack according to these answers.
@@ -79,7 +80,7 @@ impl DiskRecords {
             page.rows.iter().for_each(|_| reached("last writes fetched again"));
             merge::merge_rows(&self.store, page.rows, Sender::Any, Durability::Fsync).await?;
             match page.next {
-                Some(next) => page = self.peers.disk_record(node, next).await?,
+                Some(next) => page = self.peers.send::<DiskRecordMessage>(node, &next).await?,
                 None => break,
             }
         }

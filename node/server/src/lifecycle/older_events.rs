@@ -6,6 +6,7 @@ use rondo_ring::NodeId;
 
 use crate::base::events::{EVENTS_MAX, Event, EventLog};
 use crate::control::PeerControl;
+use crate::control::messages::EventsMessage;
 
 /// Asks these members, one after the other, for their events from before this node's oldest one.
 pub(crate) async fn inherit(history: EventLog, peers: Arc<PeerControl>, members: Vec<NodeId>) {
@@ -20,7 +21,7 @@ async fn older_events_of(history: &EventLog, peers: &PeerControl, member: NodeId
     let mut before = history.oldest_number();
     let mut older = Vec::new();
     while older.len() < EVENTS_MAX {
-        let page = peers.events(member, before).await?;
+        let page = peers.send::<EventsMessage>(member, &before).await?;
         let Some(last) = page.last() else { break };
         before = Some(last.number);
         older.extend(page);

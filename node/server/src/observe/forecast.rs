@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rondo_api::backup::{decode, encode};
+use rondo_api::backup::decode;
 use rondo_api::reports::{DiskSpace, Question};
 use rondo_coordinator::{Bucket, Now};
 use rondo_gossip::NodeInfo;
@@ -25,6 +25,7 @@ use crate::background::usage::UsageCounter;
 use crate::catalogue::buckets::Buckets;
 use crate::catalogue::defaults::Defaults;
 use crate::control::PeerControl;
+use crate::control::messages::OverviewMessage;
 use crate::membership::Membership;
 use crate::membership::transfer_table::TransferTable;
 use crate::observe::health::is_serving;
@@ -228,7 +229,7 @@ impl Forecaster {
         let infos = self.parts.membership.now().members.clone();
         let others = infos.iter().filter(|info| info.id != view.this() && is_serving(view, info.id));
         let asked = self.parts.peers.ask_each(others.clone().map(|info| info.id), |peers, node| async move {
-            Some((node, decode(&peers.overview(node, &encode(&Question::DiskSpace)).await?)?))
+            Some((node, decode(&peers.send::<OverviewMessage>(node, &Question::DiskSpace).await?)?))
         });
 
         let mut disks = BTreeMap::from_iter(others.filter_map(|info| Some((info.id, gossiped_disk(info)?))));

@@ -42,6 +42,7 @@ use crate::base::panics::vital;
 use crate::base::workers::Worker;
 use crate::catalogue::access::AccessTokens;
 use crate::control::PeerControl;
+use crate::control::messages::OverviewMessage;
 use crate::membership::Membership;
 use crate::membership::transfer_table::TransferTable;
 use crate::observe::forecast::Forecaster;
@@ -236,38 +237,37 @@ impl Reporter {
         others(view).map(peer).collect()
     }
 
-    /// Answers a question of another node. The answer is empty if this release does not know the question.
-    pub(crate) async fn answer(&self, local: &LocalStore, question: &[u8]) -> Vec<u8> {
-        match decode(question) {
-            Some(Question::Report) => encode(&self.report()),
-            Some(Question::Hot) => encode(&self.samples.lock().hottest()),
-            Some(Question::History) => encode(&self.history.lock().steps()),
-            Some(Question::Vitals) => encode(&self.history.lock().vitals()),
+    /// Answers a question of another node. The answer is empty if this node cannot give one.
+    pub(crate) async fn answer(&self, local: &LocalStore, question: Question) -> Vec<u8> {
+        match question {
+            Question::Report => encode(&self.report()),
+            Question::Hot => encode(&self.samples.lock().hottest()),
+            Question::History => encode(&self.history.lock().steps()),
+            Question::Vitals => encode(&self.history.lock().vitals()),
             // A node that is starting has not judged its disk yet. With an answer it would count as a sound replica.
-            Some(Question::Checks | Question::Problems) if self.view().is_none() => Vec::new(),
-            Some(Question::Checks) => encode(&self.findings().worded()),
-            Some(Question::Problems) => encode(&self.findings().report()),
-            Some(Question::Machine) => encode(&self.machines.own()),
-            Some(Question::Writers(instances)) => encode(&self.known_writers(&instances)),
-            Some(Question::Lags) => encode(&self.lags()),
-            Some(Question::Holdings) => encode(&self.parts.regions.holdings(self.parts.node)),
-            Some(Question::Reach) => encode(&self.reach()),
-            Some(Question::Copy(row)) => match Key::from_row(row) {
+            Question::Checks | Question::Problems if self.view().is_none() => Vec::new(),
+            Question::Checks => encode(&self.findings().worded()),
+            Question::Problems => encode(&self.findings().report()),
+            Question::Machine => encode(&self.machines.own()),
+            Question::Writers(instances) => encode(&self.known_writers(&instances)),
+            Question::Lags => encode(&self.lags()),
+            Question::Holdings => encode(&self.parts.regions.holdings(self.parts.node)),
+            Question::Reach => encode(&self.reach()),
+            Question::Copy(row) => match Key::from_row(row) {
                 Ok(key) => encode(&read_copy(local, key).await),
                 Err(_) => Vec::new(),
             },
-            Some(Question::BoundedCopy(row, bytes_max)) => match Key::from_row(row) {
+            Question::BoundedCopy(row, bytes_max) => match Key::from_row(row) {
                 Ok(key) => encode(&read_copy(local, key).await.map(|copy| copy.bounded(bytes_max))),
                 Err(_) => Vec::new(),
             },
-            Some(Question::Drain(drain)) => {
+            Question::Drain(drain) => {
                 self.on_drain(&drain);
                 encode(&true)
             }
-            Some(Question::ProvisionalDrain(is_drained)) => encode(&self.on_provisional_drain(is_drained)),
-            Some(Question::Backlogs) => encode(&self.parts.anti_entropy.backlog_report()),
-            Some(Question::DiskSpace) => encode(&self.parts.forecaster.own_disk()),
-            None => Vec::new(),
+            Question::ProvisionalDrain(is_drained) => encode(&self.on_provisional_drain(is_drained)),
+            Question::Backlogs => encode(&self.parts.anti_entropy.backlog_report()),
+            Question::DiskSpace => encode(&self.parts.forecaster.own_disk()),
         }
     }
 }
@@ -369,8 +369,8 @@ impl Overview<'_> {
     {
         let nodes = nodes.filter(|node| view.liveness(*node) != Liveness::Down);
         self.reporter.parts.peers.ask_each(nodes, |peers, node| {
-            let question = encode(question);
-            async move { Some((node, decode(&peers.overview(node, &question).await?)?)) }
+            let question = question.clone();
+            async move { Some((node, decode(&peers.send::<OverviewMessage>(node, &question).await?)?)) }
         })
     }
 

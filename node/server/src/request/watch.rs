@@ -52,7 +52,7 @@ use log::ChangePage;
 use log::{KEPT, Question};
 pub use missed::Missed;
 pub use place::WatchPosition;
-pub(crate) use question::WatchQuestion;
+pub(crate) use question::{WatchMessage, WatchQuestion};
 use scope::Scope;
 pub use subscription::Subscription;
 use witnesses::Witnesses;
@@ -271,7 +271,7 @@ impl Watches {
             false => {
                 let (peers, question) = (self.peers.clone(), WatchQuestion { questions, waits, with_expiries });
                 let answer = self.control.spawn(rondo_host::task(async move {
-                    question.decode_answer(&peers.watch(node, &question.encode()).await?)
+                    question.decode_answer(&peers.send::<WatchMessage>(node, &question).await?)
                 }));
                 // An error means that the process is ending.
                 answer.await.ok().flatten()

@@ -10,6 +10,7 @@ use rondo_ring::{Liveness, NodeId, View};
 
 use crate::catalogue::buckets::Buckets;
 use crate::control::PeerControl;
+use crate::control::messages::TransfersMessage;
 use crate::membership::refusals::{ChangeError, check_liveness};
 use crate::membership::transfer_table::TransferTable;
 use crate::membership::{Membership, UpgradeCommand, UpgradeError};
@@ -124,7 +125,7 @@ impl Admin {
         let members = self.membership.now().members.clone();
         let others = members.iter().map(|member| member.id).filter(|&node| node != this.node);
         let asked = self.peers.ask_each(others, |peers, node| async move {
-            peers.transfers(node).await.map(|progress| MemberTransfers { node, progress })
+            peers.send::<TransfersMessage>(node, &()).await.map(|progress| MemberTransfers { node, progress })
         });
         let answers = asked.join_all().await;
         let mut all: Vec<_> = answers.into_iter().flatten().chain([this]).collect();

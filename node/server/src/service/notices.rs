@@ -5,18 +5,33 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rondo_coordinator::Now;
-use rondo_ring::{Liveness, View};
+use rondo_peers::PeerError;
+use rondo_ring::{Liveness, NodeId, View};
 use serde::{Deserialize, Serialize};
 
 use crate::base::events::EventLog;
 use crate::base::serial_buckets::SerialBuckets;
-use crate::control::{PeerControl, encode};
+use crate::control::{ControlMessage, MalformedResponse, PeerControl};
 use crate::service::Service;
 
 /// How often the members are told that a bucket stays serial.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 /// The time for the writes that began before a bucket became serial to reach the other replicas.
 const SETTLING_TIME: Duration = Duration::from_secs(1);
+
+/// The control message that carries a notice. Its response only confirms that the receiver has acted on the notice.
+pub(crate) struct NoticeMessage;
+
+impl ControlMessage for NoticeMessage {
+    const TAG: u8 = 22;
+    const ON_MALFORMED: MalformedResponse = MalformedResponse::Empty;
+    type Request = Notice;
+    type Response = ();
+
+    fn on_send_error(node: NodeId, error: &PeerError) {
+        tracing::debug!(%node, %error, "a member has missed a notice");
+    }
+}
 
 /// The message. Append new variants, because their place is their number.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -54,8 +69,8 @@ impl Notices {
         let members = view.topology().members().iter().map(|member| member.id);
         let others = members.filter(|node| *node != view.this() && view.liveness(*node) != Liveness::Down);
         let told = self.peers.ask_each(others, |peers, node| {
-            let notice = encode(notice);
-            async move { peers.notice(node, &notice).await }
+            let notice = notice.clone();
+            async move { peers.send::<NoticeMessage>(node, &notice).await }
         });
         told.join_all().await;
     }

@@ -1,4 +1,8 @@
-//! Passes each request on the peer port to the part of the node that answers it.
+//! Passes each request that arrives on the peer port to the part of the node that answers it.
+//!
+//! The transport (`rondo_peers`) calls [`Handler`] with two kinds of request. A *replica request* is a coordinator's
+//! read or write, and goes to `request/replica.rs`. A *control message* is anything else, such as gossip, anti-entropy
+//! or a status report. Its first byte, the tag, says which [`ControlMessage`] it is.
 
 #[cfg(test)]
 mod releases;
@@ -14,29 +18,33 @@ use rondo_coordinator::{ReplicaRequest, ReplyTo};
 use rondo_gossip::Message;
 use rondo_host::spawn_blocking;
 use rondo_peers::{Arrival, PeerHandler};
-use rondo_ring::NodeId;
+use rondo_ring::{NodeId, Token};
+use rondo_storage::store::feed::{FeedPage, FeedRequest, Origin};
+use rondo_storage::store::{DiskRecord, Store};
 
 use crate::background::anti_entropy::AntiEntropy;
-use crate::background::backup::Backups;
-use crate::background::usage::UsageCounter;
+use crate::background::backup::{BackupMessage, Backups};
+use crate::background::usage::quotas::SizesMessage;
+use crate::background::usage::{UsageCounter, UsageMessage};
 use crate::background::{handoff, origins};
 use crate::base::events::EventLog;
-use crate::control::{
-    BACKUP, CHANGE_FEED, CONVERSION, DISK_RECORD, ECHO, EVENTS, HINTS, MEMBERSHIP, NOTICE, ORIGINS, OVERVIEW, REPAIR,
-    SIZES, TRANSFERS, USAGE, WATCH, decode_with_report, encode, encode_with_report, framed,
+use crate::control::messages::{
+    ChangeFeedMessage, DiskRecordMessage, EchoMessage, EventsMessage, HintsMessage, MembershipMessage, OriginsMessage,
+    OverviewMessage, RepairMessage, TransfersMessage,
 };
+use crate::control::{ControlMessage, RawPayload, answer};
 use crate::membership::Membership;
 use crate::membership::transfer_table::TransferTable;
 use crate::observe::overview::Reporter;
 use crate::request::drive::Driver;
 use crate::request::replica;
-use crate::request::watch::ChangeLog;
-use crate::service::conversion;
-use crate::service::notices::Notices;
+use crate::request::watch::{ChangeLog, WatchMessage};
+use crate::service::conversion::members::{self, ConversionMessage};
+use crate::service::notices::{NoticeMessage, Notices};
 
-/// Maximum size of an answer about a node's disk. One object may exceed it.
+/// The maximum size of the rows in one page of a [`DiskRecord`]. One object may exceed it.
 const ROWS_BYTES_MAX: usize = 512 << 10;
-/// The number of events in one answer.
+/// The maximum number of events in one response.
 const PAGE_EVENTS: usize = 100;
 
 /// Handles the requests that arrive on the peer port of one worker.
@@ -46,7 +54,7 @@ pub(crate) struct Handler {
     pub(crate) driver: Arc<Driver>,
     /// Answers membership messages.
     pub(crate) membership: Membership,
-    /// Answers the questions of anti-entropy.
+    /// Answers the requests of anti-entropy.
     pub(crate) anti_entropy: Arc<AntiEntropy>,
     /// Tells other nodes the progress of this node's transfers.
     pub(crate) transfers: Arc<TransferTable>,
@@ -56,11 +64,11 @@ pub(crate) struct Handler {
     pub(crate) backups: Arc<Backups>,
     /// Tells a new member what happened before it joined.
     pub(crate) history: EventLog,
-    /// Takes what other members tell all.
+    /// Acts on the notices that other members send to all.
     pub(crate) notices: Arc<Notices>,
     /// The last writes of watched buckets.
     pub(crate) changes: Arc<ChangeLog>,
-    /// Tells other nodes how this one is.
+    /// Reports this node's state to other nodes.
     pub(crate) reporter: Arc<Reporter>,
     /// Provides and processes the disk report of each message.
     pub(crate) network: Arc<rondo_peers::Network>,
@@ -71,6 +79,7 @@ impl PeerHandler for Handler {
         if let ReplicaRequest::Deliver { .. } = &request {
             self.anti_entropy.on_rows(Supply::Hints);
         }
+
         replica::receive(&self.driver, self.membership.now().view.clone(), from, request, arrival, reply);
     }
 
@@ -81,79 +90,115 @@ impl PeerHandler for Handler {
         body: Bytes,
     ) -> Pin<Box<dyn Future<Output = Bytes> + Send>> {
         let handler = self.clone();
-        Box::pin(async move { handler.answer(from, &body).await })
+        Box::pin(async move { handler.answer_control(from, &body).await })
     }
 
     fn is_at_work(&self, message: &[u8], waited: Duration) -> bool {
-        message.strip_prefix(&[BACKUP]).is_some_and(|question| self.backups.is_at_work_on(question, waited))
+        // Only a backup request can ask its sender to keep waiting.
+        let Some(payload) = message.strip_prefix(&[BackupMessage::TAG]) else { return false };
+        self.backups.is_at_work_on(payload, waited)
     }
 }
 
 impl Handler {
-    /// Answers a control message.
-    async fn answer(self, from: NodeId, body: &Bytes) -> Bytes {
-        let Self { driver, membership, anti_entropy, transfers, usage, backups, changes, reporter, network, .. } = self;
-        let store = driver.local.store().clone();
-        match body.first() {
-            Some(&MEMBERSHIP) => {
-                let answer = match decode_with_report(&network, from, &body[1..]) {
-                    Ok(message) => membership.handle(from, message).await,
-                    Err(error) => Message::Declined(error.to_string()),
-                };
-                encode_with_report(&network, Some(from), &answer)
+    /// Returns the response to a control message. Each arm says how one kind of message is answered. Where it gives
+    /// `None`, the response has no payload.
+    async fn answer_control(&self, from: NodeId, frame: &Bytes) -> Bytes {
+        let Some(&tag) = frame.first() else { return Bytes::new() };
+
+        match tag {
+            MembershipMessage::TAG => {
+                answer::<MembershipMessage>(frame, async |request| Some(self.answer_membership(from, request).await))
+                    .await
             }
-            Some(&DISK_RECORD) => {
-                let record = match postcard::from_bytes(&body[1..]) {
-                    Ok(token) => {
-                        spawn_blocking(move || store.peer_disks().record_of(from, token, ROWS_BYTES_MAX).ok()).await
-                    }
-                    Err(_) => Ok(None),
-                };
-                framed(DISK_RECORD, &record.ok().flatten().map(|all| encode(&all)).unwrap_or_default())
+            RepairMessage::TAG => {
+                answer::<RepairMessage>(frame, async |request| {
+                    let head = vec![RepairMessage::TAG];
+                    Some(self.anti_entropy.answer(from, &request, head).await.into())
+                })
+                .await
             }
-            Some(&HINTS) => {
-                let age = postcard::from_bytes(&body[1..]).ok().map(|asked| handoff::oldest(&store, asked));
-                framed(HINTS, &age.map(|age| encode(&age)).unwrap_or_default())
+            DiskRecordMessage::TAG => {
+                answer::<DiskRecordMessage>(frame, async |start| self.disk_record(from, start).await).await
             }
-            Some(&ECHO) => body.clone(),
-            Some(&TRANSFERS) => framed(TRANSFERS, &encode(&transfers.progress())),
-            // An empty answer says that there is no count, like that of an older release, which does not know the
-            // question.
-            Some(&USAGE) => framed(USAGE, &usage.usage().await.map(|usage| usage.encode()).unwrap_or_default()),
-            Some(&SIZES) => {
-                let view = membership.now().view.clone();
-                framed(SIZES, &usage.quotas().answer_peer(view.as_deref(), &body[1..]))
+            HintsMessage::TAG => {
+                answer::<HintsMessage>(frame, async |request| Some(handoff::oldest(self.store(), request))).await
             }
-            // Some of these answers are large, and are not copied.
-            Some(&REPAIR) => anti_entropy.answer(from, &body[1..], vec![REPAIR]).await.into(),
-            Some(&BACKUP) => framed(BACKUP, &backups.answer(&body[1..]).await),
-            Some(&CONVERSION) => match postcard::from_bytes(&body[1..]) {
-                Ok(question) => framed(CONVERSION, &encode(&conversion::members::answer(&driver, question).await)),
-                Err(_) => Bytes::new(),
-            },
-            Some(&WATCH) => framed(WATCH, &changes.answer_peer(&body[1..]).await),
-            Some(&CHANGE_FEED) => match postcard::take_from_bytes(&body[1..]) {
-                Ok((question, prefix)) => {
-                    let page = changes.feed_page(store, question, str::from_utf8(prefix).unwrap_or_default()).await;
-                    framed(CHANGE_FEED, &encode(&page))
-                }
-                Err(_) => Bytes::new(),
-            },
-            Some(&ORIGINS) => {
-                let question = body.slice(1..);
-                let answer = spawn_blocking(move || origins::answer(&store, &question)).await.ok().flatten();
-                framed(ORIGINS, &answer.map(|origins| encode(&origins)).unwrap_or_default())
+            TransfersMessage::TAG => {
+                answer::<TransfersMessage>(frame, async |()| Some(self.transfers.progress())).await
             }
-            Some(&OVERVIEW) => framed(OVERVIEW, &reporter.answer(&driver.local, &body[1..]).await),
-            Some(&EVENTS) => {
-                let page = postcard::from_bytes(&body[1..]).map(|before| self.history.newest(before, PAGE_EVENTS));
-                framed(EVENTS, &page.map(|page| encode(&page)).unwrap_or_default())
+            UsageMessage::TAG => answer::<UsageMessage>(frame, async |()| self.usage.usage().await).await,
+            BackupMessage::TAG => {
+                answer::<BackupMessage>(frame, async |request| Some(self.backups.answer(request).await.into())).await
             }
-            Some(&NOTICE) => postcard::from_bytes(&body[1..]).map_or(Bytes::new(), |notice| {
-                self.notices.take(&notice, driver.clock.now());
-                framed(NOTICE, &[])
-            }),
+            WatchMessage::TAG => {
+                answer::<WatchMessage>(frame, async |request| Some(self.changes.answer_peer(request).await.into()))
+                    .await
+            }
+            OverviewMessage::TAG => {
+                answer::<OverviewMessage>(frame, async |request| {
+                    Some(self.reporter.answer(&self.driver.local, request).await.into())
+                })
+                .await
+            }
+            EventsMessage::TAG => {
+                answer::<EventsMessage>(frame, async |before| Some(self.history.newest(before, PAGE_EVENTS))).await
+            }
+            ChangeFeedMessage::TAG => {
+                answer::<ChangeFeedMessage>(frame, async |request| Some(self.feed_page(request).await)).await
+            }
+            OriginsMessage::TAG => answer::<OriginsMessage>(frame, async |rows| self.origins(rows).await).await,
+            NoticeMessage::TAG => {
+                answer::<NoticeMessage>(frame, async |notice| {
+                    self.notices.take(&notice, self.driver.clock.now());
+                    Some(())
+                })
+                .await
+            }
+            SizesMessage::TAG => {
+                let view = self.membership.now().view.clone();
+                answer::<SizesMessage>(frame, async |request| self.usage.quotas().answer(view.as_deref()?, request))
+                    .await
+            }
+            EchoMessage::TAG => answer::<EchoMessage>(frame, async |padding| Some(padding)).await,
+            ConversionMessage::TAG => {
+                answer::<ConversionMessage>(frame, async |request| Some(members::answer(&self.driver, request).await))
+                    .await
+            }
+            // The sender treats an empty frame like no response.
             _ => Bytes::new(),
         }
+    }
+
+    /// Passes a message to the membership protocol. A message that cannot be decoded is declined, with the reason.
+    async fn answer_membership(&self, from: NodeId, request: RawPayload) -> RawPayload {
+        let response = match MembershipMessage::decode_with_report(&self.network, from, &request) {
+            Ok(message) => self.membership.handle(from, message).await,
+            Err(error) => Message::Declined(error.to_string()),
+        };
+        MembershipMessage::encode_with_report(&self.network, Some(from), &response)
+    }
+
+    /// Reads one page of what this node remembers of another node's disk. Returns `None` if the read fails.
+    async fn disk_record(&self, node: NodeId, start: Token) -> Option<DiskRecord> {
+        let store = self.store().clone();
+        let reading = spawn_blocking(move || store.peer_disks().record_of(node, start, ROWS_BYTES_MAX).ok());
+        reading.await.ok().flatten()
+    }
+
+    /// Reads one page of the change feed, limited to the keys with a prefix. Returns `None` if the read fails.
+    async fn feed_page(&self, (request, prefix): (FeedRequest, String)) -> Option<FeedPage> {
+        self.changes.feed_page(self.store().clone(), request, &prefix).await
+    }
+
+    /// Reads when the rows with these encoded keys were last changed. Returns `None` if the request is malformed.
+    async fn origins(&self, rows: RawPayload) -> Option<Vec<Option<Origin>>> {
+        let store = self.store().clone();
+        let reading = spawn_blocking(move || origins::answer(&store, &rows));
+        reading.await.ok().flatten()
+    }
+
+    fn store(&self) -> &Arc<Store> {
+        self.driver.local.store()
     }
 }

@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 use crate::background::pace::Pace;
 use crate::base::workers::Worker;
 use crate::catalogue::buckets::Buckets;
-use crate::control::{PeerControl, encode};
+use crate::control::{ControlMessage, PeerControl};
 use crate::membership::Membership;
 use crate::time::Clock;
 use ledger::Ledger;
@@ -37,8 +37,17 @@ const WRITE_PAUSE: Duration = Duration::from_millis(2);
 /// The interval at which a node looks whether a count is due.
 const COUNT_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The control message that requests the sizes of the buckets with a quota. It exists from cluster version 10 on.
+pub(crate) struct SizesMessage;
+
+impl ControlMessage for SizesMessage {
+    const TAG: u8 = 24;
+    type Request = Question;
+    type Response = Answer;
+}
+
 /// Asks a member what the buckets hold in some partitions.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Question {
     /// The words of a [`PartitionSet`].
     partitions: Vec<u64>,
@@ -120,13 +129,8 @@ impl Quotas {
         all
     }
 
-    /// Answers the question of another node. The answer is empty if this node cannot tell.
-    pub(crate) fn answer_peer(&self, view: Option<&View>, question: &[u8]) -> Vec<u8> {
-        let answer = view.and_then(|view| self.answer(view, postcard::from_bytes(question).ok()?));
-        answer.map(|answer| encode(&answer)).unwrap_or_default()
-    }
-
-    fn answer(&self, view: &View, Question { partitions, since }: Question) -> Option<Answer> {
+    /// Answers the question of this node or of another one. Returns `None` if this node cannot tell.
+    pub(crate) fn answer(&self, view: &View, Question { partitions, since }: Question) -> Option<Answer> {
         let partitions = PartitionSet::from_words(view.partitions(), partitions)?;
         let is_incomplete = self.store.recovery().untrusted().into_iter().any(|it| partitions.contains(it));
         Some(Answer { report: self.store.sizes().report(&partitions, since), is_incomplete })
@@ -184,8 +188,8 @@ impl Quotas {
         let mut questions = ledger.plan(view, clock.now());
         let own = questions.remove(&view.this()).map(|question| (view.this(), self.answer(view, question)));
         let asked = peers.ask_each(questions.keys().copied(), |peers, node: NodeId| {
-            let question = encode(&questions[&node]);
-            async move { (node, peers.sizes(node, &question).await.and_then(|it| postcard::from_bytes(&it).ok())) }
+            let question = questions[&node].clone();
+            async move { (node, peers.send::<SizesMessage>(node, &question).await) }
         });
         let answers = asked.join_all().await.into_iter().chain(own);
         let Some(report) = ledger.add_up(answers, clock.now(), |name| self.buckets.get(name).n.get()) else {

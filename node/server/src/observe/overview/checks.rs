@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rondo_api::backup::{decode, encode};
+use rondo_api::backup::decode;
 use rondo_api::reports::{Lags, Question, Reach};
 use rondo_coordinator::Now;
 use rondo_ring::{ClusterVersion, Epoch, Liveness, NodeId, View};
@@ -19,6 +19,7 @@ use crate::background::backup::name_of;
 use crate::background::usage::GroupUsage;
 use crate::base::memory;
 use crate::control::PeerControl;
+use crate::control::messages::OverviewMessage;
 use crate::observe::health::{Findings, Survey};
 use crate::observe::transactions::stuck_intents;
 use crate::problem::{MoveBlocker, Problem};
@@ -228,10 +229,10 @@ fn kept_documents(view: &View, this: &str, store: &StoreStatus) -> Option<Proble
 /// Asks a member for its findings, in the form that all members of this cluster version know.
 async fn ask_for_findings(peers: &PeerControl, version: ClusterVersion, node: NodeId, name: &str) -> Option<Findings> {
     if version >= ClusterVersion::PROBLEMS {
-        let answer = peers.overview(node, &encode(&Question::Problems)).await?;
+        let answer = peers.send::<OverviewMessage>(node, &Question::Problems).await?;
         Some(Findings::from_report(decode(&answer)?))
     } else {
-        let answer = peers.overview(node, &encode(&Question::Checks)).await?;
+        let answer = peers.send::<OverviewMessage>(node, &Question::Checks).await?;
         Some(Findings::from_worded(name, decode(&answer)?))
     }
 }

@@ -1,6 +1,6 @@
 //! Drains a member from any node, and ends that.
 
-use rondo_api::backup::{decode, encode};
+use rondo_api::backup::decode;
 use rondo_api::reports::{Drain, Question};
 use rondo_coordinator::Now;
 use rondo_ring::{NodeId, View};
@@ -8,6 +8,7 @@ use rondo_ring::{NodeId, View};
 use super::{Overview, Reporter, others};
 use crate::base::drain::Handover;
 use crate::base::events::EventKind;
+use crate::control::messages::OverviewMessage;
 
 impl Reporter {
     pub(super) fn on_drain(&self, drain: &Drain) {
@@ -67,10 +68,10 @@ impl Overview<'_> {
             return Some(self.reporter.on_provisional_drain(drain.is_drained));
         }
 
-        let question = encode(&Question::ProvisionalDrain(drain.is_drained));
+        let question = Question::ProvisionalDrain(drain.is_drained);
         let mut asked = self.reporter.parts.peers.ask_each([node].into_iter(), |peers, node| {
             let question = question.clone();
-            async move { peers.overview(node, &question).await }
+            async move { peers.send::<OverviewMessage>(node, &question).await }
         });
         let answer = asked.join_next().await?.ok()??;
 

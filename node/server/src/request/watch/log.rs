@@ -133,9 +133,8 @@ impl ChangeLog {
         }
     }
 
-    /// Answers another node. The answer is empty if the question is not understood.
-    pub(crate) async fn answer_peer(&self, question: &[u8]) -> Vec<u8> {
-        let Some(question) = WatchQuestion::decode(question) else { return Vec::new() };
+    /// Answers another node.
+    pub(crate) async fn answer_peer(&self, question: WatchQuestion) -> Vec<u8> {
         let pages =
             if question.waits { self.answer(&question.questions).await } else { self.pages(&question.questions) };
         question.encode_answer(pages)

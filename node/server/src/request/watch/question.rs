@@ -3,9 +3,26 @@
 //! From cluster version 7 on, a question ends with a request for expiries. Only then does the answer have them. It ends
 //! with the time of expiry, if any, for each of its changes.
 
+use std::borrow::Cow;
+use std::time::Duration;
+
+use bytes::Bytes;
 use serde::Serialize;
 
 use super::log::{ChangePage, Question};
+use crate::control::messages::WATCH_LIMIT;
+use crate::control::{ControlMessage, Payload, RawPayload};
+
+/// The control message that requests the changes of watched buckets.
+pub(crate) struct WatchMessage;
+
+impl ControlMessage for WatchMessage {
+    const TAG: u8 = 12;
+    const TIME_LIMIT: Duration = WATCH_LIMIT;
+    type Request = WatchQuestion;
+    /// The encoding depends on whether the request asks for expiries. See [`WatchQuestion::decode_answer`].
+    type Response = RawPayload;
+}
 
 /// What a node asks another one.
 #[derive(Debug, PartialEq, Eq)]
@@ -14,6 +31,17 @@ pub(crate) struct WatchQuestion {
     /// Whether the answer may wait for a change.
     pub(super) waits: bool,
     pub(super) with_expiries: bool,
+}
+
+/// The request is not plain postcard, because its last byte is present only if it asks for expiries.
+impl Payload for WatchQuestion {
+    fn to_payload(&self) -> Cow<'_, [u8]> {
+        self.encode().into()
+    }
+
+    fn from_payload(payload: Bytes) -> Option<Self> {
+        Self::decode(&payload)
+    }
 }
 
 impl WatchQuestion {

@@ -14,7 +14,8 @@ use rondo_storage::versions::intent;
 use serde::{Deserialize, Serialize};
 
 use crate::background::backup::name_of;
-use crate::control::{PeerControl, encode};
+use crate::control::messages::SLOW_REQUEST_LIMIT;
+use crate::control::{ControlMessage, MalformedResponse, PeerControl};
 use crate::request::drive::Driver;
 
 /// How often a member looks whether its earlier writes are done, and the pause in between.
@@ -22,6 +23,17 @@ const LOOKS_MAX: u32 = 500;
 const LOOK_PAUSE: Duration = Duration::from_millis(2);
 /// The number of intents that are read at once.
 const INTENTS_AT_ONCE: usize = 1_000;
+
+/// The control message with which a conversion asks a member. It exists from cluster version 11 on.
+pub(crate) struct ConversionMessage;
+
+impl ControlMessage for ConversionMessage {
+    const TAG: u8 = 34;
+    const TIME_LIMIT: Duration = SLOW_REQUEST_LIMIT;
+    const ON_MALFORMED: MalformedResponse = MalformedResponse::Empty;
+    type Request = Question;
+    type Response = Answer;
+}
 
 /// This is a wire format (postcard).
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -109,15 +121,13 @@ pub(super) async fn ask_all(
     let others = members.map(|member| member.id).filter(|node| *node != view.this());
 
     let asked = peers.ask_each(others, |peers, node| {
-        let message = encode(question);
-        async move { (node, peers.conversion(node, &message).await) }
+        let question = question.clone();
+        async move { (node, peers.send::<ConversionMessage>(node, &question).await) }
     });
     let own = answer(driver, question.clone()).await;
 
     let mut answers: Vec<(NodeId, Option<Answer>)> = vec![(view.this(), Some(own))];
-    for (node, answer) in asked.join_all().await {
-        answers.push((node, answer.and_then(|answer| postcard::from_bytes(&answer).ok())));
-    }
+    answers.extend(asked.join_all().await);
     answers.sort_by_key(|(node, _)| *node);
     Ok(answers.into_iter().map(|(node, answer)| (name_of(&view, node), answer)).collect())
 }

@@ -18,6 +18,7 @@ use crate::background::backup::last::{Last, Noted};
 use crate::background::backup::{self, BackupError};
 use crate::background::usage::{NodeUsage, quotas};
 use crate::base::events::Event;
+use crate::control::{encode, framed};
 use crate::problem::Problem;
 use crate::request::watch::WatchQuestion;
 use crate::service::notices::Notice;
@@ -100,12 +101,21 @@ fn control_messages_keep_their_bytes() {
             kinds.insert(question[0]);
             check_control(question[0], &question[1..], &answer[1..]);
         }
-        let mut known =
-            BTreeSet::from([MEMBERSHIP, REPAIR, DISK_RECORD, TRANSFERS, USAGE, BACKUP, WATCH, OVERVIEW, EVENTS]);
-        known.extend((version >= ClusterVersion::EXACT_WRITES).then_some(CHANGE_FEED));
-        known.extend((version >= ClusterVersion::ORIGINS).then_some(ORIGINS));
-        known.extend((version >= ClusterVersion::DELETE_EVENTS).then_some(NOTICE));
-        known.extend((version >= ClusterVersion::QUOTAS).then_some(SIZES));
+        let mut known = BTreeSet::from([
+            MembershipMessage::TAG,
+            RepairMessage::TAG,
+            DiskRecordMessage::TAG,
+            TransfersMessage::TAG,
+            UsageMessage::TAG,
+            BackupMessage::TAG,
+            WatchMessage::TAG,
+            OverviewMessage::TAG,
+            EventsMessage::TAG,
+        ]);
+        known.extend((version >= ClusterVersion::EXACT_WRITES).then_some(ChangeFeedMessage::TAG));
+        known.extend((version >= ClusterVersion::ORIGINS).then_some(OriginsMessage::TAG));
+        known.extend((version >= ClusterVersion::DELETE_EVENTS).then_some(NoticeMessage::TAG));
+        known.extend((version >= ClusterVersion::QUOTAS).then_some(SizesMessage::TAG));
         assert_eq!(kinds, known);
     }
 }
@@ -113,7 +123,7 @@ fn control_messages_keep_their_bytes() {
 /// Earlier releases report their problems as sentences, and a replica with a full disk must count for no write quorum.
 #[test]
 fn the_full_disk_of_a_member_of_release_0_5_0_is_recognised() {
-    let checks = framed(OVERVIEW, &encode(&reports::Question::Checks));
+    let checks = framed(OverviewMessage::TAG, &encode(&reports::Question::Checks));
     let answers = exchanges(RELEASE_0_5_0, "control").into_iter().filter(|(question, _)| *question == checks);
     let all_advice = answers.flat_map(|(_, answer)| recode::<reports::WordedFindings>(&answer[1..]).advice);
 
@@ -136,38 +146,38 @@ fn check_usage(bytes: &[u8]) {
 
 fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
     match kind {
-        MEMBERSHIP => {
+        MembershipMessage::TAG => {
             for message in [question, answer].map(|frame| &frame[DiskReport::BYTES..]) {
                 assert_eq!(Message::decode(message).unwrap().encode(), message);
             }
         }
-        REPAIR => {
+        RepairMessage::TAG => {
             assert_eq!(rondo_antientropy::Question::decode(question).unwrap().encode(), question);
             let (_pause, answer) = answer.split_at(2);
             assert_eq!(rondo_antientropy::Answer::decode(answer).unwrap().encode(), answer);
         }
-        DISK_RECORD => _ = (recode::<Token>(question), recode::<DiskRecord>(answer)),
-        TRANSFERS => _ = recode::<Progress>(answer),
-        USAGE => check_usage(answer),
-        SIZES => _ = (recode::<quotas::Question>(question), recode::<quotas::Answer>(answer)),
-        NOTICE => {
+        DiskRecordMessage::TAG => _ = (recode::<Token>(question), recode::<DiskRecord>(answer)),
+        TransfersMessage::TAG => _ = recode::<Progress>(answer),
+        UsageMessage::TAG => check_usage(answer),
+        SizesMessage::TAG => _ = (recode::<quotas::Question>(question), recode::<quotas::Answer>(answer)),
+        NoticeMessage::TAG => {
             recode::<Notice>(question);
             assert!(answer.is_empty());
         }
-        WATCH => {
+        WatchMessage::TAG => {
             let asked = WatchQuestion::decode(question).unwrap();
             assert_eq!(asked.encode(), question);
             assert_eq!(asked.encode_answer(asked.decode_answer(answer).unwrap()), answer);
         }
-        CHANGE_FEED => {
+        ChangeFeedMessage::TAG => {
             let (asked, prefix) = postcard::take_from_bytes::<FeedRequest>(question).unwrap();
             assert!(prefix.is_empty() || prefix == WATCHED_PREFIX, "{prefix:?}");
             assert_eq!([&encode(&asked), prefix].concat(), question);
             recode::<Option<FeedPage>>(answer);
         }
-        ORIGINS => _ = (recode::<Vec<Bytes>>(question), recode::<Vec<Option<Origin>>>(answer)),
-        EVENTS => _ = (recode::<Option<u64>>(question), recode::<Vec<Event>>(answer)),
-        BACKUP => match recode(question) {
+        OriginsMessage::TAG => _ = (recode::<Vec<Bytes>>(question), recode::<Vec<Option<Origin>>>(answer)),
+        EventsMessage::TAG => _ = (recode::<Option<u64>>(question), recode::<Vec<Event>>(answer)),
+        BackupMessage::TAG => match recode(question) {
             backup::Question::Page(..) | backup::Question::PageWithout(..) | backup::Question::PageOfSnapshot(..) => {
                 _ = recode::<Result<Bytes, BackupError>>(answer).map(|page| check_page(&page))
             }
@@ -183,7 +193,7 @@ fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
             backup::Question::Snapshot(..) => _ = recode::<Option<backup::snapshot::Standing>>(answer),
             backup::Question::SnapshotRows(..) => _ = recode::<Option<backup::snapshot::rows::Differing>>(answer),
         },
-        OVERVIEW => match recode(question) {
+        OverviewMessage::TAG => match recode(question) {
             reports::Question::Report => _ = recode::<NodeReport>(answer),
             reports::Question::Copy(_) => _ = recode::<Option<KeyCopy>>(answer),
             reports::Question::Drain(_) => _ = recode::<bool>(answer),

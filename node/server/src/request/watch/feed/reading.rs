@@ -17,6 +17,7 @@ use super::super::place::{Cursor, Point, WatchPosition};
 use super::super::{Scope, Watches, Witnesses};
 use super::Progress;
 use super::coverage::{Coverage, Quorums};
+use crate::control::messages::ChangeFeedMessage;
 
 /// A question for the changes after this stamp asks only for the present one.
 const NO_CHANGES: u64 = u64::MAX;
@@ -309,9 +310,10 @@ impl Watches {
             return self.log.feed_page(self.store.clone(), question, &prefix).await;
         }
         let peers = self.peers.clone();
+        let request = (question, prefix);
         // An error means that the process is ending.
         self.control
-            .spawn(rondo_host::task(async move { peers.change_feed(node, &question, &prefix).await }))
+            .spawn(rondo_host::task(async move { peers.send::<ChangeFeedMessage>(node, &request).await.flatten() }))
             .await
             .ok()?
     }

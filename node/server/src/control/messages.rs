@@ -1,0 +1,181 @@
+//! The control messages whose request and response types this layer can name. `control/framing.rs` explains how a
+//! message is defined, and docs/internals/peers.md describes the bytes.
+//!
+//! Six more messages are defined beside their types in higher layers. `service/peer.rs` imports and answers them all.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use rondo_antientropy::transfer::Progress;
+use rondo_antientropy::{OldestHint, OldestHintAge, Question};
+use rondo_api::reports;
+use rondo_gossip::{Message, MessageError};
+use rondo_peers::Network;
+use rondo_ring::{NodeId, Token};
+use rondo_storage::store::feed::{FeedPage, FeedRequest, Origin};
+use rondo_storage::store::{DiskRecord, DiskReport};
+
+use super::framing::{ControlMessage, MalformedResponse, RawPayload, encode, framed, unframe_response};
+use crate::base::events::Event;
+
+/// The time limit for a request that may take the receiver seconds, such as counting what its buckets hold.
+pub(crate) const SLOW_REQUEST_LIMIT: Duration = Duration::from_secs(5);
+/// The time limit for a request for changes. The receiver of a watch request waits for a second if there are none.
+pub(crate) const WATCH_LIMIT: Duration = Duration::from_secs(3);
+
+/// Carries a message of the membership protocol in each direction, preceded by a [`DiskReport`].
+///
+/// The payloads are raw because encoding and decoding the report needs the state of the transport.
+pub(crate) struct MembershipMessage;
+
+impl ControlMessage for MembershipMessage {
+    const TAG: u8 = 1;
+    type Request = RawPayload;
+    type Response = RawPayload;
+}
+
+impl MembershipMessage {
+    /// Encodes a message after the disk report for `to`. The report is empty if the receiver's id is not known.
+    pub(crate) fn encode_with_report(network: &Network, to: Option<NodeId>, message: &Message) -> RawPayload {
+        let report = to.map(|node| network.disk_report_for(node)).unwrap_or_default();
+        [&report.encode()[..], &message.encode()].concat().into()
+    }
+
+    /// Decodes a payload, and passes its disk report to the transport, even if the message after it is malformed.
+    pub(crate) fn decode_with_report(network: &Network, from: NodeId, payload: &[u8]) -> Result<Message, MessageError> {
+        let (report, message) = payload.split_first_chunk().ok_or(MessageError::Malformed)?;
+        network.on_disk_report(from, &DiskReport::decode(report));
+        Message::decode(message)
+    }
+
+    /// Like [`Self::decode_with_report`], for the whole frame of a response.
+    pub(crate) fn read_response(network: &Network, from: NodeId, frame: &Bytes) -> Option<Message> {
+        let payload = unframe_response::<Self>(frame)?;
+        Self::decode_with_report(network, from, &payload).ok()
+    }
+}
+
+/// Carries a request of anti-entropy. The payloads are raw because anti-entropy counts their bytes.
+pub(crate) struct RepairMessage;
+
+impl ControlMessage for RepairMessage {
+    const TAG: u8 = 3;
+    /// The response may have to be read from disk.
+    const TIME_LIMIT: Duration = Duration::from_secs(10);
+    type Request = RawPayload;
+    type Response = RawPayload;
+
+    /// Some responses are large. To avoid a copy, the receiver encodes them into a buffer that already has the tag.
+    fn frame_response(tagged_response: RawPayload) -> Bytes {
+        tagged_response.into()
+    }
+}
+
+impl RepairMessage {
+    /// The time limit for a complete round. Its caller gives up much earlier (`background/stability/rounds.rs`).
+    const ROUND_LIMIT: Duration = Duration::from_secs(86_400);
+
+    /// Returns the time limit with which to send this request.
+    pub(crate) fn time_limit_for(request: &Question) -> Duration {
+        match request {
+            Question::CompleteRound { .. } => Self::ROUND_LIMIT,
+            _ => Self::TIME_LIMIT,
+        }
+    }
+}
+
+/// Requests what the receiver remembers of the sender's disk, from a token on.
+pub(crate) struct DiskRecordMessage;
+
+impl ControlMessage for DiskRecordMessage {
+    const TAG: u8 = 4;
+    type Request = Token;
+    type Response = DiskRecord;
+}
+
+/// Requests the age of the receiver's oldest hint. This release answers the message, but never sends it.
+pub(crate) struct HintsMessage;
+
+impl ControlMessage for HintsMessage {
+    const TAG: u8 = 8;
+    type Request = OldestHint;
+    type Response = OldestHintAge;
+}
+
+/// Requests which partitions the receiver is copying and removing at the moment.
+pub(crate) struct TransfersMessage;
+
+impl ControlMessage for TransfersMessage {
+    const TAG: u8 = 9;
+    type Request = ();
+    type Response = Progress;
+}
+
+/// Requests a report on the receiver's state, or what it holds of a key.
+pub(crate) struct OverviewMessage;
+
+impl ControlMessage for OverviewMessage {
+    const TAG: u8 = 13;
+    type Request = reports::Question;
+    /// The type depends on the request. The payload is empty if the receiver's release does not know the request.
+    type Response = RawPayload;
+}
+
+/// Requests a page of the receiver's event history, newest first.
+pub(crate) struct EventsMessage;
+
+impl ControlMessage for EventsMessage {
+    const TAG: u8 = 14;
+    const TIME_LIMIT: Duration = SLOW_REQUEST_LIMIT;
+    const CHECKS_RESPONSIVENESS: bool = true;
+    /// If a number is given, only events with a lower number are returned.
+    type Request = Option<u64>;
+    type Response = Vec<Event>;
+}
+
+/// Requests a page of a bucket's change feed.
+pub(crate) struct ChangeFeedMessage;
+
+impl ControlMessage for ChangeFeedMessage {
+    const TAG: u8 = 15;
+    const TIME_LIMIT: Duration = WATCH_LIMIT;
+    const ON_MALFORMED: MalformedResponse = MalformedResponse::Empty;
+    /// The page, and the prefix of the wanted keys.
+    type Request = (FeedRequest, String);
+    /// `None` if the receiver cannot read its feed.
+    type Response = Option<FeedPage>;
+
+    /// The prefix has no length before it, and fills the rest of the frame, where release 0.3.0 ignores it.
+    fn frame_request((request, prefix): &Self::Request) -> Bytes {
+        let payload = [&encode(request), prefix.as_bytes()].concat();
+        framed(Self::TAG, &payload)
+    }
+
+    fn decode_request(payload: Bytes) -> Option<Self::Request> {
+        let (request, rest) = postcard::take_from_bytes(&payload).ok()?;
+        let prefix = str::from_utf8(rest).unwrap_or_default();
+        Some((request, prefix.to_owned()))
+    }
+}
+
+/// Requests when rows that the sender has copied from the receiver were last changed.
+pub(crate) struct OriginsMessage;
+
+impl ControlMessage for OriginsMessage {
+    const TAG: u8 = 20;
+    const TIME_LIMIT: Duration = SLOW_REQUEST_LIMIT;
+    /// An encoded `Vec<Bytes>` of row keys. The receiver decodes it on the blocking thread that reads the origins.
+    type Request = RawPayload;
+    type Response = Vec<Option<Origin>>;
+}
+
+/// Carries bytes that the receiver sends back, to test the network path. It exists from cluster version 11 on.
+///
+/// It is sent with [`rondo_peers::Control::test_path`], which has its own time limits.
+pub(crate) struct EchoMessage;
+
+impl ControlMessage for EchoMessage {
+    const TAG: u8 = 30;
+    type Request = RawPayload;
+    type Response = RawPayload;
+}
