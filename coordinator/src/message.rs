@@ -1,4 +1,8 @@
-//! Messages from coordinators to replicas, and their replies. Their encoding is in `codec.rs`.
+//! The requests that a coordinator sends to replicas, and their replies.
+//!
+//! A request's state machine asks the server to send a [`ReplicaRequest`], and gets back either a [`ReplicaReply`] or a
+//! [`ReplicaError`]. The messages for linearizable buckets are in `message/register.rs`, and the encoding of all messages
+//! is in `message/codec.rs`.
 
 mod codec;
 pub(crate) mod register;
@@ -30,7 +34,8 @@ pub enum ReplicaRequest {
         key: Key,
         /// The envelope to merge.
         object: Bytes,
-        /// See [`Updated::base`](rondo_storage::store::Updated::base). Only from cluster version 10 on.
+        /// The digest of the row on which the write was built ([`Updated::base`](rondo_storage::store::Updated::base)).
+        /// A replica that has the same row does not need to decode its receipts. Only from cluster version 10 on.
         base: Option<u64>,
         /// The durability to wait for.
         durability: Durability,
@@ -42,19 +47,20 @@ pub enum ReplicaRequest {
         /// Whether to return the whole object or its digest.
         want: Want,
     },
-    /// The same from a node that is about to evaluate a condition. The replica notes it as an [evaluator](crate::evaluators) of the
-    /// key, and names any others. Only from cluster version 11 on.
+    /// Like `Read`, from a node that is about to evaluate the condition of a write. The replica records the sender as an
+    /// [evaluator](crate::evaluators) of the key, and replies with any others. Only from cluster version 11 on.
     ReadForCondition {
         /// The key to read.
         key: Key,
         /// Whether to return the whole object or its digest.
         want: Want,
     },
-    /// Say whether the sender may evaluate a condition, or has to wait for a write of this node. Only from cluster version 11 on.
+    /// Say whether the sender may evaluate a condition, or has to wait for a conditional write that the receiver is
+    /// coordinating. Only from cluster version 11 on.
     MayEvaluate {
         /// The key of the sender's write.
         key: Key,
-        /// The ticket of that write.
+        /// The ticket of that write. Of two competing writes, the one with the lower ticket goes first.
         ticket: Ticket,
     },
     /// Coordinate this client's write. Sent by a node that may not coordinate it.
@@ -106,7 +112,7 @@ pub enum Want {
     Object,
     /// Its digest, as a [`ReplicaValue::Digest`].
     Digest,
-    /// The same as `Object`, of the hints that the node keeps for other nodes.
+    /// Like `Object`, but taken from the hints that the node keeps for other nodes.
     Hinted,
 }
 
@@ -125,12 +131,14 @@ impl ListQuery {
     /// The maximum number of keys in [`ListRange::keys`].
     pub const KEYS_MAX: usize = 256;
 
-    /// Returns true if a partition of this query has other replicas in the replica's newest view than when the query was
-    /// planned. The replica then refuses the page, and the listing continues with the present replicas (C15). Call it after
-    /// the page was read.
+    /// Returns true if one of the query's partitions has moved since the epoch for which the query was planned.
+    ///
+    /// The replica then refuses the page, and the listing continues with the current replicas (C15). The replica must
+    /// call this with its newest view, after it has read the page.
     pub fn has_moved(&self, view: &View, planned: Epoch) -> bool {
         let n = view.topology().n();
-        self.range.partitions.iter().any(|partition| !view.placement_of(partition, n).accepts_read(planned))
+        let accepts_read = |partition| view.placement_of(partition, n).accepts_read(planned);
+        !self.range.partitions.iter().all(accepts_read)
     }
 }
 
@@ -146,7 +154,7 @@ pub enum Origin {
     Peer {
         /// Until this time no other node is asked to carry out the same request.
         exclusive_until: Now,
-        /// The latest time to begin. A later write could replace what the client has written since.
+        /// The latest time to begin. If the write began later, it could replace what the client has written since.
         begin_until: Now,
     },
 }
@@ -159,9 +167,9 @@ pub struct ForwardedWrite {
     pub key: Key,
     /// The write. Its `metadata.write_id` is not 0.
     pub change: Change,
-    /// The N with which the bucket began. The topology has it once it was resized.
+    /// The N with which the bucket began. If the bucket has been resized, the topology has its current N.
     pub n: ReplicationFactor,
-    /// W as a choice, because the replica resolves it in its own view.
+    /// W as a level rather than a count, because the replica resolves it in its own view.
     pub w: ConsistencyLevel,
     /// The nodes that count towards W. With `Sloppy` a node that is not a replica coordinates the write too: it receives
     /// the write only if no replica can be reached.
@@ -174,7 +182,8 @@ pub struct ForwardedWrite {
     pub start_within_ms: u32,
     /// True if no replica that was asked before can have begun the write.
     pub is_first: bool,
-    /// True if the write waits for no other site, and so must not wait behind one that does. It does not travel.
+    /// True if the write waits for no other site, and so must not queue behind a write that does. Only the sender's
+    /// connections use this field, so it is not encoded.
     pub is_local: bool,
 }
 
@@ -188,14 +197,15 @@ pub enum ReplicaReply {
     MergedConcurrent(Box<Concurrent>),
     /// The reply to `Read`.
     Value(ReplicaValue),
-    /// The reply to `ReadForCondition`, if other nodes have lately evaluated conditions on the key. Otherwise it is `Value`.
+    /// The reply to `ReadForCondition`, if other nodes have recently evaluated conditions on the key. Otherwise the
+    /// reply is `Value`.
     ValueAndEvaluators {
         /// What the replica holds.
         value: ReplicaValue,
-        /// Those nodes.
+        /// The other nodes that have evaluated conditions.
         evaluators: Vec<Evaluator>,
     },
-    /// The reply to `MayEvaluate`.
+    /// The reply to `MayEvaluate`: true if the sender may go ahead, false if it has to ask again.
     MayEvaluate(bool),
     /// The reply to `Forward`.
     Forwarded(Result<WriteAnswer, Failure>),
@@ -209,7 +219,7 @@ pub enum ReplicaReply {
     Register(RegisterReply),
 }
 
-/// What a replica holds of a key.
+/// What a replica holds for a key, and whether that counts towards R.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaValue {
     /// The replica holds nothing. Counts as a vote.
@@ -229,7 +239,7 @@ pub enum Refusal {
     LowDisk,
     /// The replica has too many requests in flight.
     Busy,
-    /// The replica does not own the key in its layout.
+    /// The node is not a replica of the key in its own layout.
     NotReplica,
     /// The time to begin had passed.
     Expired,

@@ -1,4 +1,8 @@
-//! Messages about registers, between the nodes.
+//! The messages between nodes about registers, the keys of linearizable buckets.
+//!
+//! The protocol is Paxos, as [`crate::register`] describes. One replica *leads* a group of keys after a majority has
+//! promised it a *round* (a ballot number). Other nodes forward their clients' requests to the leader, which asks the
+//! replicas to accept each new version. A replica that has promised a later round replies with `Outvoted` instead.
 
 use bytes::Bytes;
 use rondo_ring::ReplicationFactor;
@@ -13,7 +17,7 @@ use crate::answer::{Failure, ReadAnswer, WriteAnswer};
 /// One operation on a register at another replica.
 #[derive(Clone, Debug)]
 pub enum RegisterMessage {
-    /// Promise this round. Answered with `Promised` or `Outvoted`.
+    /// Promise to accept nothing from an earlier round (Paxos phase 1). Answered with `Promised` or `Outvoted`.
     Promise {
         /// The keys that the sender wants to lead.
         group: Group,
@@ -22,14 +26,15 @@ pub enum RegisterMessage {
         /// True if the sender was refilled, and needs the promises of all replicas.
         after_refill: bool,
     },
-    /// Grant the leader of this round a lease. Answered with `Promised` or `Outvoted`.
+    /// Grant the leader of this round a lease, with which it can answer reads from its own copy. Answered with
+    /// `Promised` or `Outvoted`.
     Lease {
         /// The keys that the sender leads.
         group: Group,
         /// The leader's round.
         round: Round,
     },
-    /// Tell the leader of this round what you have of the key. Answered with a value or `Outvoted`.
+    /// Send the leader of this round the receiver's copy of the key. Answered with a value or `Outvoted`.
     Consult {
         /// The key.
         key: Key,
@@ -37,10 +42,10 @@ pub enum RegisterMessage {
         n: ReplicationFactor,
         /// The leader's round.
         round: Round,
-        /// The digest of the leader's copy. A digest is enough as an answer if it is the same.
+        /// The digest of the leader's copy. A replica that has the same copy replies with only the digest.
         digest: Option<u64>,
     },
-    /// Write this version. Answered with `Merged` once it is durable, or with `Outvoted`.
+    /// Store this version (Paxos phase 2). Answered with `Merged` once it is durable, or with `Outvoted`.
     Accept {
         /// The key.
         key: Key,
@@ -53,7 +58,7 @@ pub enum RegisterMessage {
         /// The durability to wait for.
         durability: Durability,
     },
-    /// Write this version, which a majority has.
+    /// Store this version, which a majority has already accepted.
     Learn {
         /// The key.
         key: Key,
@@ -62,7 +67,8 @@ pub enum RegisterMessage {
     },
     /// Carry out this request as the leader.
     Propose(ForwardedProposal),
-    /// Like `Accept`, for a version that was sent before. Answered with `Missing` if the receiver needs it. From cluster version 9 on.
+    /// Like `Accept`, but names a version that was sent before instead of sending it again. Answered with `Missing` if
+    /// the receiver does not have that version. From cluster version 9 on.
     Confirm {
         /// The key.
         key: Key,
@@ -73,14 +79,14 @@ pub enum RegisterMessage {
         /// The durability to wait for.
         durability: Durability,
     },
-    /// Sync your disk, so that the sender learns its [pace](crate::pace). Answered with `Merged`, or with `LowDisk` if the disk is
-    /// full. From cluster version 9 on.
+    /// Sync the disk, so that the sender can measure the receiver's [pace](crate::pace). Answered with `Merged`, or with
+    /// `LowDisk` if the disk is full. From cluster version 9 on.
     Sync,
-    /// You keep stalling while other nodes answer, so leave the lead to them for a while. Answered with `Merged`. From cluster
-    /// version 10 on.
+    /// Let other replicas lead for a while. It is sent to a node that keeps stalling while other nodes respond. Answered
+    /// with `Merged`. From cluster version 10 on.
     StepDown,
-    /// Like `Accept`, even if the free space is below the reserve. The leader sends it only after a refusal, if the key would
-    /// otherwise stay unreadable. From cluster version 10 on.
+    /// Like `Accept`, even if the free disk space is below the reserve. The leader sends it only after a refusal, if
+    /// the key would otherwise stay unreadable. From cluster version 10 on.
     AcceptIntoReserve {
         /// The key.
         key: Key,
@@ -100,9 +106,10 @@ pub struct ForwardedProposal {
     pub key: Key,
     /// N of the bucket.
     pub n: ReplicationFactor,
-    /// What to do. A write has an id.
+    /// What to do. A write carries its request's id.
     pub operation: Operation,
-    /// A counter that the key had reached before any node was asked. 0 if that is not known.
+    /// A version counter that the key had reached before any node was asked to carry out the request, or 0 if none is
+    /// known. An earlier attempt of the request can only have written a later version.
     pub reached: u64,
     /// True if another node may have carried out the request.
     pub was_attempted: bool,
@@ -118,9 +125,9 @@ pub struct ForwardedProposal {
 pub enum RegisterReply {
     /// The round is promised, or the lease granted.
     Promised,
-    /// This later round is promised.
+    /// The replica has refused, because it has promised this later round.
     Outvoted(Round),
-    /// The leader's answer.
+    /// The leader's reply to `Propose`.
     Answered(Result<RegisterAnswer, Failure>),
 }
 
@@ -136,12 +143,12 @@ pub enum RegisterAnswer {
         /// The new number after an addition.
         sum: Option<i64>,
     },
-    /// The answer to a part of a transaction that has written no value.
+    /// The answer to a step of a transaction that has not written a value.
     Intent(IntentAnswer),
 }
 
 impl RegisterMessage {
-    /// Returns the bucket and the key that the message is about. Promises and leases are about many keys.
+    /// Returns the bucket and the key that the message is about. Both are empty if it is not about a single key.
     pub fn subject(&self) -> (&str, &str) {
         match self {
             Self::Promise { .. } | Self::Lease { .. } | Self::Sync | Self::StepDown => ("", ""),
@@ -154,7 +161,10 @@ impl RegisterMessage {
         }
     }
 
-    /// Who asks for the promise that the message needs, if this replica has not made it.
+    /// Returns the role in which the sender needs a promise for its round.
+    ///
+    /// Only a candidate sends `Promise`. Any other message with a round comes from an elected leader, so a replica that
+    /// missed the election can make its promise when the message arrives.
     pub fn candidacy(&self) -> Candidacy {
         match self {
             Self::Promise { after_refill: true, .. } => Candidacy::Refilled,

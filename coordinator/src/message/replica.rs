@@ -1,4 +1,4 @@
-//! Replies of a replica to requests from coordinators.
+//! Builds a replica's replies from the results of its store, and classifies replies for the node that receives them.
 
 use rondo_storage::engine::EngineError;
 use rondo_storage::store::{StoreError, Stored};
@@ -11,11 +11,15 @@ use crate::answer::Failure;
 impl ReplicaValue {
     /// Creates the reply to a `Read` from what the store holds: the node's own copy, or its hints for other nodes.
     pub fn of(stored: Stored, want: Want) -> Self {
-        match (stored, want) {
-            (Stored::Missing, _) => Self::Missing,
-            (Stored::Unknown(readable), _) => Self::Unknown(readable),
-            (Stored::Found(object), Want::Object | Want::Hinted) => Self::Object(object),
-            (Stored::Found(object), Want::Digest) => Object::digest(&object).map_or(Self::Unknown(None), Self::Digest),
+        let envelope = match stored {
+            Stored::Found(envelope) => envelope,
+            Stored::Missing => return Self::Missing,
+            Stored::Unknown(readable) => return Self::Unknown(readable),
+        };
+
+        match want {
+            Want::Object | Want::Hinted => Self::Object(envelope),
+            Want::Digest => Object::digest(&envelope).map_or(Self::Unknown(None), Self::Digest),
         }
     }
 }
@@ -23,23 +27,24 @@ impl ReplicaValue {
 impl ReplicaReply {
     /// Creates the reply to a `Merge`, a `Hint` or a `Deliver` from the result of the store.
     pub fn to_merge(result: Result<(), StoreError>) -> Self {
-        match result {
-            Ok(()) => Self::Merged,
-            Err(StoreError::LowDisk | StoreError::HintsFull | StoreError::Engine(EngineError::DiskFull)) => {
-                Self::Refused(Refusal::LowDisk)
-            }
-            Err(
-                StoreError::Engine(EngineError::Busy)
-                | StoreError::GivenUp
-                | StoreError::Late
-                | StoreError::OtherGeneration,
-            ) => Self::Refused(Refusal::Busy),
-            Err(StoreError::Damaged) => Self::Refused(Refusal::Damaged),
-            Err(_) => Self::Refused(Refusal::Storage),
-        }
+        let Err(error) = result else { return Self::Merged };
+
+        let refusal = match error {
+            StoreError::LowDisk | StoreError::HintsFull | StoreError::Engine(EngineError::DiskFull) => Refusal::LowDisk,
+            StoreError::Engine(EngineError::Busy)
+            | StoreError::GivenUp
+            | StoreError::Late
+            | StoreError::OtherGeneration => Refusal::Busy,
+            StoreError::Damaged => Refusal::Damaged,
+            _ => Refusal::Storage,
+        };
+        Self::Refused(refusal)
     }
 
-    /// Whether a leader or judge may have failed a request for lack of time. What follows depends on the [pace](crate::pace).
+    /// Whether the node to which a request was forwarded may have failed it for lack of time.
+    ///
+    /// After such a reply, the sender compares that node's [pace](crate::pace) with the pace of the other replicas, to
+    /// tell whether only that node is slow.
     pub fn is_setback(&self) -> bool {
         match self {
             Self::Refused(refusal) => *refusal == Refusal::Expired,
@@ -50,7 +55,7 @@ impl ReplicaReply {
         }
     }
 
-    /// Adds the versions that the store kept beside the merged ones.
+    /// Adds to a successful merge the concurrent versions that the store holds and the coordinator has not seen.
     #[must_use]
     pub fn with_concurrent(self, concurrent: ConcurrentDots) -> Self {
         match (self, concurrent) {

@@ -1,27 +1,37 @@
-//! Encoding of the parts that few changes have: the place in a batch, further versions, inherited requests, and some flags. From
-//! cluster version 9 on.
+//! The encoding of the rarely used parts of a client's write (a [`Change`]), from cluster version 9 on.
+//!
+//! Most of these parts serve batches, restores and conversions. They come last in a change, after a byte of flags
+//! of their own. A change that has none of them omits that byte too, so earlier releases can read it. A *line* is one
+//! write of a batch.
 
 use bytes::Bytes;
 use rondo_storage::store::Change;
 use rondo_storage::versions::{LinePosition, Receipts};
 
-use super::{OF_BATCH, put_change, take_change};
+use super::change::{HAS_BATCH_PARTS, put_change, take_change};
+use super::flag_if;
 use crate::bucket::Bucket;
-use crate::wire::{WireError, put_bytes, put_len, take_bytes, take_len, take_u8, take_u16, take_u64};
+use crate::wire::{WireError, put_bytes, put_len, take_bytes, take_count, take_u8, take_u16, take_u64};
 
-const HAS_PLACE: u8 = 1;
-const HAS_BESIDE: u8 = 2;
+/// The position of the line in its batch follows.
+const HAS_POSITION: u8 = 1;
+/// Further versions follow, which the write stores as siblings of its own version.
+const HAS_FURTHER_VERSIONS: u8 = 2;
+/// The line is one of very many in progress, so a replica refuses it as busy rather than hold a large old value.
 const IS_EXTRA: u8 = 4;
-/// From cluster version 10 on.
+/// The metadata marks the value as restored. From cluster version 10 on.
 const IS_RESTORED: u8 = 8;
-/// From cluster version 11 on.
-const IS_RESTORE: u8 = 128;
-/// From cluster version 11 on.
+/// The ids of earlier requests follow, which a key keeps when its bucket is converted. From cluster version 11 on.
+const HAS_INHERITED_REQUESTS: u8 = 16;
+/// A register refuses the write if its current value has a TTL. From cluster version 11 on.
 const GUARDS_TTL: u8 = 64;
-/// From cluster version 11 on.
-const INHERITS: u8 = 16;
-const ALL_FLAGS: u8 = HAS_PLACE | HAS_BESIDE | IS_EXTRA | IS_RESTORED | IS_RESTORE | GUARDS_TTL | INHERITS;
+/// An operator is restoring the key, so a higher limit applies to the size of its siblings. From cluster version 11 on.
+const IS_RESTORE: u8 = 128;
+const ALL_FLAGS: u8 =
+    HAS_POSITION | HAS_FURTHER_VERSIONS | IS_EXTRA | IS_RESTORED | HAS_INHERITED_REQUESTS | GUARDS_TTL | IS_RESTORE;
+
 const INHERITED_BYTES_MAX: usize = Receipts::KEPT * size_of::<u64>();
+/// Stands for a [`LinePosition::rank`] of `None`.
 const NO_RANK: u16 = u16::MAX;
 
 pub(super) fn has_parts(change: &Change) -> bool {
@@ -29,68 +39,90 @@ pub(super) fn has_parts(change: &Change) -> bool {
 }
 
 fn flags(change: &Change) -> u8 {
-    let flags = [
-        (HAS_PLACE, change.attempt.position.is_some()),
-        (HAS_BESIDE, change.beside.is_some()),
-        (IS_EXTRA, change.attempt.is_extra),
-        (IS_RESTORED, change.metadata.is_restored),
-        (IS_RESTORE, change.attempt.is_restore),
-        (GUARDS_TTL, change.attempt.guards_ttl),
-        (INHERITS, !change.attempt.inherited.is_empty()),
-    ];
-    flags.iter().filter(|(_, is_set)| *is_set).fold(0, |all, (flag, _)| all | flag)
+    flag_if(HAS_POSITION, change.attempt.position.is_some())
+        | flag_if(HAS_FURTHER_VERSIONS, change.beside.is_some())
+        | flag_if(IS_EXTRA, change.attempt.is_extra)
+        | flag_if(IS_RESTORED, change.metadata.is_restored)
+        | flag_if(HAS_INHERITED_REQUESTS, !change.attempt.inherited.is_empty())
+        | flag_if(GUARDS_TTL, change.attempt.guards_ttl)
+        | flag_if(IS_RESTORE, change.attempt.is_restore)
 }
 
-/// A change without such parts takes no byte, so earlier releases can read it.
 pub(super) fn put_parts(out: &mut Vec<u8>, change: &Change) {
-    out.extend(has_parts(change).then(|| flags(change)));
+    if !has_parts(change) {
+        return;
+    }
+    out.push(flags(change));
+
     if let Some(LinePosition { batch, index, rank }) = change.attempt.position {
         out.extend_from_slice(&batch.to_le_bytes());
         out.extend_from_slice(&index.to_le_bytes());
         out.extend_from_slice(&rank.unwrap_or(NO_RANK).to_le_bytes());
     }
+
     if !change.attempt.inherited.is_empty() {
         put_bytes(out, &change.attempt.inherited);
     }
+
     if let Some(versions) = &change.beside {
         put_len(out, versions.len());
-        versions.iter().for_each(|version| put_change(out, version));
+        for version in versions {
+            put_change(out, version);
+        }
     }
 }
 
+/// Takes the parts, and adds them to a change that is otherwise complete.
 pub(super) fn take_parts(input: &mut Bytes, mut change: Change) -> Result<Change, WireError> {
     let flags = take_u8(input)?;
-    if flags == 0 || flags & !ALL_FLAGS != 0 {
+    let has_unknown_flags = flags & !ALL_FLAGS != 0;
+    if flags == 0 || has_unknown_flags {
         return Err(WireError::Value("parts of a line"));
     }
+
     change.attempt.is_extra = flags & IS_EXTRA != 0;
     change.attempt.is_restore = flags & IS_RESTORE != 0;
     change.attempt.guards_ttl = flags & GUARDS_TTL != 0;
     change.metadata.is_restored = flags & IS_RESTORED != 0;
-    if flags & HAS_PLACE != 0 {
-        let (batch, index, rank) = (take_u64(input)?, take_u16(input)?, take_u16(input)?);
-        change.attempt.position = Some(LinePosition { batch, index, rank: Some(rank).filter(|rank| *rank != NO_RANK) });
+
+    if flags & HAS_POSITION != 0 {
+        change.attempt.position = Some(take_position(input)?);
     }
-    if flags & INHERITS != 0 {
+
+    if flags & HAS_INHERITED_REQUESTS != 0 {
         change.attempt.inherited = take_bytes(input, "inherited requests", INHERITED_BYTES_MAX)?;
         if change.attempt.inherited.is_empty() {
             return Err(WireError::Value("inherited requests"));
         }
     }
-    if flags & HAS_BESIDE != 0 {
-        let (len, max) = (take_len(input)?, usize::from(Bucket::SIBLINGS_MAX));
-        if len > max {
-            return Err(WireError::TooLong { what: "versions of a line", len, max });
-        }
-        change.beside = Some((0..len).map(|_| take_version(input)).collect::<Result<_, _>>()?);
+
+    if flags & HAS_FURTHER_VERSIONS != 0 {
+        let count = take_count(input, "versions of a line", usize::from(Bucket::SIBLINGS_MAX))?;
+        let versions = (0..count).map(|_| take_further_version(input)).collect::<Result<_, _>>()?;
+        change.beside = Some(versions);
     }
+
     Ok(change)
 }
 
-/// A version has no such parts of its own. Otherwise a message could nest them until the stack overflows.
-fn take_version(input: &mut Bytes) -> Result<Change, WireError> {
-    match input.get(1) {
-        Some(second) if second & OF_BATCH != 0 => Err(WireError::Value("version of a line")),
-        _ => take_change(input),
+fn take_position(input: &mut Bytes) -> Result<LinePosition, WireError> {
+    let batch = take_u64(input)?;
+    let index = take_u16(input)?;
+    let rank = match take_u16(input)? {
+        NO_RANK => None,
+        rank => Some(rank),
+    };
+    Ok(LinePosition { batch, index, rank })
+}
+
+fn take_further_version(input: &mut Bytes) -> Result<Change, WireError> {
+    // A further version is itself a change, but must not have any of these parts. Otherwise a message could nest
+    // versions until the stack overflows. The check looks ahead at the version's second byte of flags.
+    if let Some(second_flags) = input.get(1)
+        && second_flags & HAS_BATCH_PARTS != 0
+    {
+        return Err(WireError::Value("version of a line"));
     }
+
+    take_change(input)
 }

@@ -1,4 +1,11 @@
-//! Encoding of listing queries and pages.
+//! The encoding of a listing's query to one replica, and of the page of keys that the replica returns.
+//!
+//! Queries and pages each have three kinds. The encoder picks the simplest kind that can express the message, so
+//! earlier releases can read everything that uses no newer feature. docs/internals/peers.md has the byte tables.
+//!
+//! A *search* is a listing of a secondary index. It lists *positions* in the index where other listings have keys. A key
+//! that is written during a search can move to another position, so a search can *look back*: it asks the replica to
+//! name the keys that have recently *departed* from the range of the page.
 
 use std::time::Duration;
 
@@ -10,262 +17,374 @@ use rondo_storage::index::{IndexFields, Search};
 use rondo_storage::store::{Departed, IndexState, ListPage, ListRange, Listed, Selection};
 use rondo_storage::versions::Object;
 
+use super::flag_if;
 use crate::message::{ListQuery, Want};
 use crate::wire::{
-    OBJECT_BYTES_MAX, WireError, put_bytes, put_len, take_bytes, take_len, take_u8, take_u16, take_u32, take_u64,
+    OBJECT_BYTES_MAX, WireError, put_bytes, put_len, take_bytes, take_count, take_u8, take_u16, take_u32, take_u64,
 };
 
-/// The kinds of a query that has only a prefix, and of one with a whole selection, which needs cluster version 7.
+/// A query that selects keys only by a prefix.
 pub(super) const PLAIN_QUERY: u8 = 4;
+/// A query that also has options: a delimiter, flags and an end key. Needs cluster version 7.
 pub(super) const SELECTING_QUERY: u8 = 8;
-/// The kinds of a page that leaves nothing out, and of one with skips, which answers only a query with a delimiter.
-pub(super) const PLAIN_PAGE: u8 = 10;
-pub(super) const SKIPPING_PAGE: u8 = 14;
-/// The kinds of a query that searches an index, and of its page. They need cluster version 8.
+/// A query that searches an index. It has options too. Needs cluster version 8.
 pub(super) const SEARCHING_QUERY: u8 = 9;
-pub(super) const SEARCHED_PAGE: u8 = 32;
-/// In such a page, stand for a ready index without and with skipped keys. A lower number is a percentage.
-const READY: u8 = 100;
-const READY_WITH_SKIPPED: u8 = 101;
-/// Is added to the state of the index if the page ends with the keys that have left it. Needs cluster version 11.
-const WITH_DEPARTED: u8 = 128;
-/// The flags of a query with a whole selection. All but the first need cluster version 9.
+
+// The flags in a query's options. All but the first need cluster version 9.
+
 const DESCENDING: u8 = 1;
 const WITH_VALUES: u8 = 2;
-const DIGEST: u8 = 4;
-const HINTED: u8 = 8;
-/// The query ends with the time for which a search looks back. Needs cluster version 11.
+const WANTS_DIGEST: u8 = 4;
+const WANTS_HINTS: u8 = 8;
+/// The query ends with the time for which the search looks back. Needs cluster version 11.
 const LOOKS_BACK: u8 = 16;
-/// The maximum number of rows in a page that is accepted.
+
+/// A page that leaves out no key.
+pub(super) const PLAIN_PAGE: u8 = 10;
+/// A page that names keys after which it skips the rest of their folder. Only a query with a delimiter gets one.
+pub(super) const SKIPPING_PAGE: u8 = 14;
+/// The page for a search. Needs cluster version 8.
+pub(super) const SEARCHED_PAGE: u8 = 32;
+
+// The page for a search starts with the state of the index. A number below `READY` is the percentage that is built.
+
+const READY: u8 = 100;
+/// The index is ready, but omits keys that exceed a limit.
+const READY_WITH_SKIPPED: u8 = 101;
+/// A flag that is added to the state if the page ends with departed keys. Needs cluster version 11.
+const WITH_DEPARTED: u8 = 128;
+
+// The byte after the key of a row says what else the row has.
+
+const ROW_DAMAGED: u8 = 0;
+const ROW_WITH_SUMMARY: u8 = 1;
+const ROW_WITH_SUMMARY_AND_ENVELOPE: u8 = 2;
+
+/// The decoder rejects a page with more rows than this.
 const ROWS_MAX: usize = 64 << 10;
 
+/// Estimates the encoded size of the parts of a query whose length varies.
 pub(super) fn query_bytes(query: &ListQuery) -> usize {
-    let ListRange { bucket, selection: Selection { prefix, delimiter, end, search, .. }, after, partitions, keys } =
-        &query.range;
+    let ListRange { bucket, selection, after, partitions, keys } = &query.range;
+    let Selection { prefix, delimiter, end, search, .. } = selection;
+
     let texts = [bucket, prefix, delimiter].into_iter().chain(end).chain(after).chain(keys);
-    let search = search.as_ref().map_or(0, |search| {
-        let ranges = search.ranges.iter().map(|(from, to)| from.len() + to.len());
-        search.fields.words().iter().map(String::len).chain(search.stems.iter().map(String::len)).chain(ranges).sum()
-    });
-    search + 8 * partitions.words().len() + texts.map(|text| text.len() + size_of::<u32>()).sum::<usize>()
+    let text_bytes: usize = texts.map(|text| text.len() + size_of::<u32>()).sum();
+    let partition_bytes = size_of_val(partitions.words());
+
+    search.as_deref().map_or(0, search_bytes) + partition_bytes + text_bytes
 }
 
-/// Writes the kind and the query.
+fn search_bytes(search: &Search) -> usize {
+    let field_bytes: usize = search.fields.words().iter().map(String::len).sum();
+    let stem_bytes: usize = search.stems.iter().map(String::len).sum();
+    let range_bytes: usize = search.ranges.iter().map(|(from, to)| from.len() + to.len()).sum();
+    field_bytes + stem_bytes + range_bytes
+}
+
+/// Writes a query, including its kind.
 pub(super) fn put_query(out: &mut Vec<u8>, query: &ListQuery) {
     let ListRange { bucket, selection, after, partitions, keys } = &query.range;
     let is_plain = selection.is_plain() && query.want == Want::Object;
+
     match &selection.search {
-        Some(search) => put_search(out, search),
-        None => out.push(if is_plain { PLAIN_QUERY } else { SELECTING_QUERY }),
+        Some(search) => {
+            out.push(SEARCHING_QUERY);
+            put_search(out, search);
+        }
+        None if is_plain => out.push(PLAIN_QUERY),
+        None => out.push(SELECTING_QUERY),
     }
+
     put_bytes(out, bucket.as_bytes());
     put_bytes(out, selection.prefix.as_bytes());
-    put_optional(out, after.as_deref());
-    put_set(out, partitions);
-    put_keys(out, keys);
+    put_optional_key(out, after.as_deref());
+    put_partitions(out, partitions);
+    put_texts(out, keys);
     out.extend_from_slice(&query.rows_max.to_le_bytes());
+
     if !is_plain {
-        put_bytes(out, selection.delimiter.as_bytes());
-        let order = if selection.order == Order::Descending { DESCENDING } else { 0 };
-        let want = match query.want {
-            Want::Object => 0,
-            Want::Digest => DIGEST,
-            Want::Hinted => HINTED,
-        };
-        let values = if selection.with_values { WITH_VALUES } else { 0 };
-        let look_back = selection.search.as_ref().and_then(|search| search.look_back);
-        out.push(order | want | values | look_back.map_or(0, |_| LOOKS_BACK));
-
-        put_optional(out, selection.end.as_deref());
-        if let Some(look_back) = look_back {
-            put_duration(out, look_back);
-        }
+        put_options(out, query);
     }
 }
 
+/// Takes a query. The caller has already taken its kind.
 pub(super) fn take_query(kind: u8, input: &mut Bytes) -> Result<ListQuery, WireError> {
-    let search = (kind == SEARCHING_QUERY).then(|| take_search(input).map(Box::new)).transpose()?;
-    let mut range = ListRange {
-        bucket: take_text(input, "bucket", Key::BUCKET_BYTES_MAX)?,
-        selection: Selection {
-            prefix: take_text(input, "prefix", Key::KEY_BYTES_MAX)?,
-            search,
-            ..Selection::default()
-        },
-        after: take_optional(input)?,
-        partitions: take_set(input)?,
-        keys: take_keys(input, ListQuery::KEYS_MAX)?,
-    };
-    let (rows_max, mut want) = (take_u32(input)?, Want::Object);
-    if kind != PLAIN_QUERY {
-        range.selection.delimiter = take_text(input, "delimiter", Key::KEY_BYTES_MAX)?;
-        let flags = take_u8(input)?;
-        range.selection.with_values = flags & WITH_VALUES != 0;
-        range.selection.order = if flags & DESCENDING == 0 { Order::Ascending } else { Order::Descending };
-        want = match flags & !(DESCENDING | WITH_VALUES | LOOKS_BACK) {
-            0 => Want::Object,
-            DIGEST => Want::Digest,
-            HINTED => Want::Hinted,
-            _ => return Err(WireError::Value("flags of a listing")),
-        };
-        range.selection.end = take_optional(input)?;
+    let search = if kind == SEARCHING_QUERY { Some(Box::new(take_search(input)?)) } else { None };
+    let bucket = take_text(input, "bucket", Key::BUCKET_BYTES_MAX)?;
+    let prefix = take_text(input, "prefix", Key::KEY_BYTES_MAX)?;
+    let after = take_optional_key(input)?;
+    let partitions = take_partitions(input)?;
+    let keys = take_texts(input, ListQuery::KEYS_MAX)?;
+    let rows_max = take_u32(input)?;
 
-        if flags & LOOKS_BACK != 0 {
-            let search = range.selection.search.as_mut().ok_or(WireError::Value("flags of a listing"))?;
-            search.look_back = Some(take_duration(input)?);
-        }
+    let selection = Selection { prefix, search, ..Selection::default() };
+    let range = ListRange { bucket, selection, after, partitions, keys };
+    let mut query = ListQuery { range, rows_max, want: Want::Object };
+
+    if kind != PLAIN_QUERY {
+        take_options(input, &mut query)?;
     }
-    Ok(ListQuery { range, rows_max, want })
+    Ok(query)
 }
 
-fn put_search(out: &mut Vec<u8>, Search { fields, stems, terms, ranges, .. }: &Search) {
-    out.extend_from_slice(&[SEARCHING_QUERY, *terms]);
-    put_keys(out, &fields.words());
-    put_keys(out, stems);
-    put_len(out, ranges.len());
-    ranges.iter().flat_map(|(from, to)| [from, to]).for_each(|end| put_bytes(out, end));
+/// Writes the fields that a plain query lacks.
+fn put_options(out: &mut Vec<u8>, query: &ListQuery) {
+    let selection = &query.range.selection;
+    let look_back = selection.search.as_ref().and_then(|search| search.look_back);
+
+    let want_flag = match query.want {
+        Want::Object => 0,
+        Want::Digest => WANTS_DIGEST,
+        Want::Hinted => WANTS_HINTS,
+    };
+    let flags = want_flag
+        | flag_if(DESCENDING, selection.order == Order::Descending)
+        | flag_if(WITH_VALUES, selection.with_values)
+        | flag_if(LOOKS_BACK, look_back.is_some());
+
+    put_bytes(out, selection.delimiter.as_bytes());
+    out.push(flags);
+    put_optional_key(out, selection.end.as_deref());
+    if let Some(look_back) = look_back {
+        put_duration(out, look_back);
+    }
+}
+
+/// Takes the fields that a plain query lacks, and adds them to `query`.
+fn take_options(input: &mut Bytes, query: &mut ListQuery) -> Result<(), WireError> {
+    let selection = &mut query.range.selection;
+    selection.delimiter = take_text(input, "delimiter", Key::KEY_BYTES_MAX)?;
+
+    let flags = take_u8(input)?;
+    selection.with_values = flags & WITH_VALUES != 0;
+    selection.order = if flags & DESCENDING != 0 { Order::Descending } else { Order::Ascending };
+    query.want = match flags & !(DESCENDING | WITH_VALUES | LOOKS_BACK) {
+        0 => Want::Object,
+        WANTS_DIGEST => Want::Digest,
+        WANTS_HINTS => Want::Hinted,
+        _ => return Err(WireError::Value("flags of a listing")),
+    };
+
+    selection.end = take_optional_key(input)?;
+
+    if flags & LOOKS_BACK != 0 {
+        let search = selection.search.as_mut().ok_or(WireError::Value("flags of a listing"))?;
+        search.look_back = Some(take_duration(input)?);
+    }
+    Ok(())
+}
+
+fn put_search(out: &mut Vec<u8>, search: &Search) {
+    out.push(search.terms);
+    put_texts(out, &search.fields.words());
+    put_texts(out, &search.stems);
+
+    put_len(out, search.ranges.len());
+    for (from, to) in &search.ranges {
+        put_bytes(out, from);
+        put_bytes(out, to);
+    }
 }
 
 fn take_search(input: &mut Bytes) -> Result<Search, WireError> {
     let terms = take_u8(input)?;
-    let fields =
-        IndexFields::of_words(take_keys(input, IndexFields::WORDS_MAX)?).map_err(|_| WireError::Value("index"))?;
-    let (stems, len) = (take_keys(input, Search::PARTS_MAX)?, take_len(input)?);
-    if len > Search::PARTS_MAX {
-        return Err(WireError::TooLong { what: "list of ranges", len, max: Search::PARTS_MAX });
+    let field_words = take_texts(input, IndexFields::WORDS_MAX)?;
+    let fields = IndexFields::of_words(field_words).map_err(|_| WireError::Value("index"))?;
+    let stems = take_texts(input, Search::PARTS_MAX)?;
+
+    let range_count = take_count(input, "list of ranges", Search::PARTS_MAX)?;
+    let mut ranges = Vec::new();
+    for _ in 0..range_count {
+        let from = take_range_bound(input)?;
+        let to = take_range_bound(input)?;
+        ranges.push((from, to));
     }
-    let mut end = || take_bytes(input, "range", Search::POSITION_BYTES_MAX).map(Vec::from);
-    let ranges = (0..len).map(|_| Ok((end()?, end()?))).collect::<Result<_, WireError>>()?;
+
+    // `began_us` is not sent to replicas, and `look_back` comes with the query's options.
     Ok(Search { fields, stems, terms, ranges, began_us: None, look_back: None })
 }
 
-/// Writes a time in µs.
+fn take_range_bound(input: &mut Bytes) -> Result<Vec<u8>, WireError> {
+    take_bytes(input, "range", Search::POSITION_BYTES_MAX).map(Vec::from)
+}
+
+/// Writes a page, including its kind.
+pub(super) fn put_page(out: &mut Vec<u8>, page: &ListPage) {
+    // Only the page for a search has a flag with which to announce departed keys.
+    let departed = if page.index.is_some() { page.departed.as_ref() } else { None };
+
+    if let Some(index) = page.index {
+        let state = index_state_code(index) | flag_if(WITH_DEPARTED, departed.is_some());
+        out.extend_from_slice(&[SEARCHED_PAGE, state]);
+    } else if page.skips.is_empty() {
+        out.push(PLAIN_PAGE);
+    } else {
+        out.push(SKIPPING_PAGE);
+        put_texts(out, &page.skips);
+    }
+
+    put_optional_key(out, page.through.as_deref());
+    put_partitions(out, &page.untrusted);
+
+    put_len(out, page.rows.len());
+    for row in &page.rows {
+        put_row(out, row);
+    }
+
+    if let Some(departed) = departed {
+        put_texts(out, &departed.positions);
+        put_duration(out, departed.looked_back);
+    }
+}
+
+/// Takes a page. The caller has already taken its kind.
+pub(super) fn take_page(kind: u8, input: &mut Bytes) -> Result<ListPage, WireError> {
+    let mut index = None;
+    let mut has_departed = false;
+    if kind == SEARCHED_PAGE {
+        let state = take_u8(input)?;
+        index = Some(index_state_of(state & !WITH_DEPARTED)?);
+        has_departed = state & WITH_DEPARTED != 0;
+    }
+
+    let skips = if kind == SKIPPING_PAGE { take_texts(input, ROWS_MAX)? } else { Vec::new() };
+    let through = take_optional_key(input)?;
+    let untrusted = take_partitions(input)?;
+
+    // Each row takes at least a byte, so a false count cannot reserve room for more rows than the input has bytes.
+    let row_count = take_count(input, "page", ROWS_MAX)?;
+    let mut rows = Vec::with_capacity(row_count.min(input.len()));
+    for _ in 0..row_count {
+        rows.push(take_row(input)?);
+    }
+
+    let departed = if has_departed { Some(take_departed(input)?) } else { None };
+    Ok(ListPage { rows, through, untrusted, skips, index, departed })
+}
+
+fn index_state_code(state: IndexState) -> u8 {
+    match state {
+        IndexState::Building(percent) => percent.min(READY - 1),
+        IndexState::Ready { has_skipped: false } => READY,
+        IndexState::Ready { has_skipped: true } => READY_WITH_SKIPPED,
+    }
+}
+
+fn index_state_of(code: u8) -> Result<IndexState, WireError> {
+    match code {
+        percent @ ..READY => Ok(IndexState::Building(percent)),
+        READY => Ok(IndexState::Ready { has_skipped: false }),
+        READY_WITH_SKIPPED => Ok(IndexState::Ready { has_skipped: true }),
+        _ => Err(WireError::Value("state of an index")),
+    }
+}
+
+fn put_row(out: &mut Vec<u8>, row: &Listed) {
+    put_bytes(out, row.key.as_bytes());
+
+    let Some(summary) = &row.summary else {
+        out.push(ROW_DAMAGED);
+        return;
+    };
+
+    let kind = if row.envelope.is_some() { ROW_WITH_SUMMARY_AND_ENVELOPE } else { ROW_WITH_SUMMARY };
+    out.push(kind);
+    put_bytes(out, &summary.encode());
+    if let Some(envelope) = &row.envelope {
+        put_bytes(out, envelope);
+    }
+}
+
+fn take_row(input: &mut Bytes) -> Result<Listed, WireError> {
+    let key = take_text(input, "key", Search::POSITION_BYTES_MAX)?;
+
+    let kind = take_u8(input)?;
+    let summary = match kind {
+        ROW_DAMAGED => None,
+        ROW_WITH_SUMMARY | ROW_WITH_SUMMARY_AND_ENVELOPE => {
+            let encoded = take_bytes(input, "outline", OBJECT_BYTES_MAX)?;
+            Some(Object::decode(&encoded)?)
+        }
+        _ => return Err(WireError::Value("kind of row")),
+    };
+
+    let has_envelope = kind == ROW_WITH_SUMMARY_AND_ENVELOPE;
+    let envelope = if has_envelope { Some(take_bytes(input, "envelope", OBJECT_BYTES_MAX)?) } else { None };
+    Ok(Listed { key, summary, envelope })
+}
+
+fn take_departed(input: &mut Bytes) -> Result<Departed, WireError> {
+    let positions = take_texts(input, ROWS_MAX)?;
+    let looked_back = take_duration(input)?;
+    Ok(Departed { positions, looked_back })
+}
+
+/// Writes a duration in µs.
 fn put_duration(out: &mut Vec<u8>, duration: Duration) {
-    out.extend_from_slice(&u64::try_from(duration.as_micros()).unwrap_or(u64::MAX).to_le_bytes());
+    let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
+    out.extend_from_slice(&micros.to_le_bytes());
 }
 
 fn take_duration(input: &mut Bytes) -> Result<Duration, WireError> {
     take_u64(input).map(Duration::from_micros)
 }
 
-fn put_keys(out: &mut Vec<u8>, keys: &[String]) {
-    put_len(out, keys.len());
-    keys.iter().for_each(|key| put_bytes(out, key.as_bytes()));
-}
-
-fn take_keys(input: &mut Bytes, max: usize) -> Result<Vec<String>, WireError> {
-    let len = take_len(input)?;
-    if len > max {
-        return Err(WireError::TooLong { what: "list of keys", len, max });
-    }
-    (0..len).map(|_| take_text(input, "key", Search::POSITION_BYTES_MAX)).collect()
-}
-
-/// Writes the kind and the page.
-pub(super) fn put_page(out: &mut Vec<u8>, page: &ListPage) {
-    let departed = page.departed.as_ref().filter(|_| page.index.is_some());
-    if let Some(index) = page.index {
-        let state = match index {
-            IndexState::Building(percent) => percent.min(READY - 1),
-            IndexState::Ready { has_skipped: false } => READY,
-            IndexState::Ready { has_skipped: true } => READY_WITH_SKIPPED,
-        };
-        out.extend_from_slice(&[SEARCHED_PAGE, state | departed.map_or(0, |_| WITH_DEPARTED)]);
-    } else if page.skips.is_empty() {
-        out.push(PLAIN_PAGE);
-    } else {
-        out.push(SKIPPING_PAGE);
-        put_keys(out, &page.skips);
-    }
-    put_optional(out, page.through.as_deref());
-    put_set(out, &page.untrusted);
-    put_len(out, page.rows.len());
-    for row in &page.rows {
-        put_bytes(out, row.key.as_bytes());
-        match &row.summary {
-            None => out.push(0),
-            Some(summary) => {
-                out.push(if row.envelope.is_some() { 2 } else { 1 });
-                put_bytes(out, &summary.encode());
-                row.envelope.iter().for_each(|envelope| put_bytes(out, envelope));
-            }
-        }
-    }
-    if let Some(departed) = departed {
-        put_keys(out, &departed.positions);
-        put_duration(out, departed.looked_back);
+/// Writes a list of keys, positions or other texts.
+fn put_texts(out: &mut Vec<u8>, texts: &[String]) {
+    put_len(out, texts.len());
+    for text in texts {
+        put_bytes(out, text.as_bytes());
     }
 }
 
-pub(super) fn take_page(kind: u8, input: &mut Bytes) -> Result<ListPage, WireError> {
-    let state = (kind == SEARCHED_PAGE).then(|| take_u8(input)).transpose()?;
-    let has_departed = state.is_some_and(|state| state & WITH_DEPARTED != 0);
-    let index = match state.map(|state| state & !WITH_DEPARTED) {
-        None => None,
-        Some(percent @ ..READY) => Some(IndexState::Building(percent)),
-        Some(state @ (READY | READY_WITH_SKIPPED)) => Some(IndexState::Ready { has_skipped: state != READY }),
-        Some(_) => return Err(WireError::Value("state of an index")),
-    };
-    let skips = if kind == SKIPPING_PAGE { take_keys(input, ROWS_MAX)? } else { Vec::new() };
-    let (through, untrusted) = (take_optional(input)?, take_set(input)?);
-    let len = take_len(input)?;
-    if len > ROWS_MAX {
-        return Err(WireError::TooLong { what: "page", len, max: ROWS_MAX });
-    }
-    let mut rows = Vec::with_capacity(len.min(input.len()));
-    for _ in 0..len {
-        let key = take_text(input, "key", Search::POSITION_BYTES_MAX)?;
-        let kind = take_u8(input)?;
-        let summary = match kind {
-            0 => None,
-            1 | 2 => Some(Object::decode(&take_bytes(input, "outline", OBJECT_BYTES_MAX)?)?),
-            _ => return Err(WireError::Value("kind of row")),
-        };
-        let envelope = (kind == 2).then(|| take_bytes(input, "envelope", OBJECT_BYTES_MAX)).transpose()?;
-        rows.push(Listed { key, summary, envelope });
-    }
-    let departed = has_departed.then(|| take_departed(input)).transpose()?;
-    Ok(ListPage { rows, through, untrusted, skips, index, departed })
-}
-
-fn take_departed(input: &mut Bytes) -> Result<Departed, WireError> {
-    let positions = take_keys(input, ROWS_MAX)?;
-    let looked_back = take_duration(input)?;
-    Ok(Departed { positions, looked_back })
+fn take_texts(input: &mut Bytes, count_max: usize) -> Result<Vec<String>, WireError> {
+    let count = take_count(input, "list of keys", count_max)?;
+    (0..count).map(|_| take_text(input, "key", Search::POSITION_BYTES_MAX)).collect()
 }
 
 fn take_text(input: &mut Bytes, what: &'static str, max: usize) -> Result<String, WireError> {
     let bytes = take_bytes(input, what, max)?;
-    std::str::from_utf8(&bytes).map(str::to_owned).map_err(|_| WireError::Value(what))
+    let text = std::str::from_utf8(&bytes).map_err(|_| WireError::Value(what))?;
+    Ok(text.to_owned())
 }
 
 /// Writes a key, or an empty text for `None`. A key is never empty.
-fn put_optional(out: &mut Vec<u8>, key: Option<&str>) {
+fn put_optional_key(out: &mut Vec<u8>, key: Option<&str>) {
     put_bytes(out, key.unwrap_or_default().as_bytes());
 }
 
-fn take_optional(input: &mut Bytes) -> Result<Option<String>, WireError> {
-    take_text(input, "key", Search::POSITION_BYTES_MAX).map(|key| (!key.is_empty()).then_some(key))
+fn take_optional_key(input: &mut Bytes) -> Result<Option<String>, WireError> {
+    let key = take_text(input, "key", Search::POSITION_BYTES_MAX)?;
+    if key.is_empty() { Ok(None) } else { Ok(Some(key)) }
 }
 
-/// Writes Q, a flag, and the bits unless the set is empty.
-fn put_set(out: &mut Vec<u8>, set: &PartitionSet) {
+/// Writes the number of partitions in the ring. Then follows 0 for an empty set, or 1 and a bit for each partition.
+fn put_partitions(out: &mut Vec<u8>, set: &PartitionSet) {
     out.extend_from_slice(&set.of().get().to_le_bytes());
     out.push(u8::from(!set.is_empty()));
+
     if !set.is_empty() {
-        set.words().iter().for_each(|word| out.extend_from_slice(&word.to_le_bytes()));
+        for word in set.words() {
+            out.extend_from_slice(&word.to_le_bytes());
+        }
     }
 }
 
-fn take_set(input: &mut Bytes) -> Result<PartitionSet, WireError> {
-    let bad = || WireError::Value("set of partitions");
-    let of = PartitionCount::new(take_u16(input)?).map_err(|_| bad())?;
+fn take_partitions(input: &mut Bytes) -> Result<PartitionSet, WireError> {
+    let invalid = || WireError::Value("set of partitions");
+    let partition_count = PartitionCount::new(take_u16(input)?).map_err(|_| invalid())?;
+
     match take_u8(input)? {
-        0 => Ok(PartitionSet::empty(of)),
+        0 => Ok(PartitionSet::empty(partition_count)),
         1 => {
-            let words = (0..usize::from(of.get()).div_ceil(64)).map(|_| take_u64(input)).collect::<Result<_, _>>()?;
-            PartitionSet::from_words(of, words).filter(|set| !set.is_empty()).ok_or_else(bad)
+            let word_count = usize::from(partition_count.get()).div_ceil(u64::BITS as usize);
+            let words = (0..word_count).map(|_| take_u64(input)).collect::<Result<_, _>>()?;
+            match PartitionSet::from_words(partition_count, words) {
+                Some(set) if !set.is_empty() => Ok(set),
+                _ => Err(invalid()),
+            }
         }
-        _ => Err(bad()),
+        _ => Err(invalid()),
     }
 }

@@ -1,4 +1,7 @@
-//! Encoding of the replicas that a replica reports with a refusal.
+//! The encoding of [`MovedReplicas`]: the current replicas of a partition.
+//!
+//! A node sends them when it refuses an operation that was planned for other replicas, so that the coordinator can
+//! continue with the right ones. docs/internals/peers.md has the byte table.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, Member, Phase, Replication, ReplicationFactor};
@@ -10,28 +13,47 @@ use crate::wire::{WireError, put_bytes, take_bytes, take_u8, take_u64};
 /// All phases, in the order of their codes.
 const PHASES: [Phase; 4] = [Phase::Old, Phase::Filling, Phase::Filled, Phase::New];
 
+/// Takes the place of the bucket's N before and after the move, if the bucket was never resized.
+const NOT_RESIZED: [u8; 2] = [0, 0];
+
 pub(super) fn put_replicas(out: &mut Vec<u8>, moved: &MovedReplicas) {
     out.extend_from_slice(&moved.refused.0.to_le_bytes());
     out.extend_from_slice(&moved.since.0.to_le_bytes());
     out.push(phase_code(moved.phase));
-    put_set(out, &moved.read_set);
-    put_set(out, &moved.other_set);
-    out.extend_from_slice(&moved.n.map_or([0; 2], |n| [n.before.get(), n.after.get()]));
+
+    put_nodes(out, &moved.read_set);
+    put_nodes(out, &moved.other_set);
+
+    match moved.n {
+        Some(n) => out.extend_from_slice(&[n.before.get(), n.after.get()]),
+        None => out.extend_from_slice(&NOT_RESIZED),
+    }
 }
 
 pub(super) fn take_replicas(input: &mut Bytes) -> Result<MovedReplicas, WireError> {
-    let (refused, since) = (Epoch(take_u64(input)?), Epoch(take_u64(input)?));
-    let phase = PHASES.get(usize::from(take_u8(input)?)).copied().ok_or(WireError::Value("phase"))?;
-    let (read_set, other_set) = (take_set(input)?, take_set(input)?);
+    let refused = Epoch(take_u64(input)?);
+    let since = Epoch(take_u64(input)?);
+    let phase = take_phase(input)?;
+
+    let read_set = take_nodes(input)?;
+    let other_set = take_nodes(input)?;
     if read_set.is_empty() {
         return Err(WireError::Value("set of owners"));
     }
-    let factor = |n| ReplicationFactor::new(n).map_err(|_| WireError::Value("N"));
-    let n = match (take_u8(input)?, take_u8(input)?) {
-        (0, 0) => None,
-        (before, after) => Some(Replication { before: factor(before)?, after: factor(after)? }),
-    };
+
+    let n = take_replication(input)?;
     Ok(MovedReplicas { refused, since, phase, read_set, other_set, n })
+}
+
+fn take_replication(input: &mut Bytes) -> Result<Option<Replication>, WireError> {
+    let before = take_u8(input)?;
+    let after = take_u8(input)?;
+    if [before, after] == NOT_RESIZED {
+        return Ok(None);
+    }
+
+    let factor = |n| ReplicationFactor::new(n).map_err(|_| WireError::Value("N"));
+    Ok(Some(Replication { before: factor(before)?, after: factor(after)? }))
 }
 
 fn phase_code(phase: Phase) -> u8 {
@@ -43,29 +65,38 @@ fn phase_code(phase: Phase) -> u8 {
     }
 }
 
-fn put_set(out: &mut Vec<u8>, set: &[ZonedNode]) {
-    out.push(set.len() as u8);
-    for ZonedNode { node, zone } in set {
+fn take_phase(input: &mut Bytes) -> Result<Phase, WireError> {
+    let code = usize::from(take_u8(input)?);
+    PHASES.get(code).copied().ok_or(WireError::Value("phase"))
+}
+
+fn put_nodes(out: &mut Vec<u8>, nodes: &[ZonedNode]) {
+    out.push(nodes.len() as u8);
+    for ZonedNode { node, zone } in nodes {
         out.extend_from_slice(&node.0.to_le_bytes());
         put_bytes(out, zone.as_bytes());
     }
 }
 
-/// Takes a set of at most nine different nodes.
-fn take_set(input: &mut Bytes) -> Result<Vec<ZonedNode>, WireError> {
-    let (len, max) = (take_u8(input)?.into(), ReplicationFactor::MAX.into());
+/// Takes a list of distinct nodes, which can be at most as long as the highest N.
+fn take_nodes(input: &mut Bytes) -> Result<Vec<ZonedNode>, WireError> {
+    let len = usize::from(take_u8(input)?);
+    let max = usize::from(ReplicationFactor::MAX);
     if len > max {
         return Err(WireError::TooLong { what: "set of owners", len, max });
     }
-    let mut set: Vec<ZonedNode> = Vec::with_capacity(len);
+
+    let mut nodes: Vec<ZonedNode> = Vec::with_capacity(len);
     for _ in 0..len {
         let node = take_node(input)?;
-        if set.iter().any(|known| known.node == node) {
+        if nodes.iter().any(|known| known.node == node) {
             return Err(WireError::Value("set of owners"));
         }
+
         let zone = take_bytes(input, "zone", Member::ZONE_BYTES_MAX)?;
-        let zone = std::str::from_utf8(&zone).map_err(|_| WireError::Value("zone"))?.to_owned();
-        set.push(ZonedNode { node, zone });
+        let zone = std::str::from_utf8(&zone).map_err(|_| WireError::Value("zone"))?;
+        nodes.push(ZonedNode { node, zone: zone.to_owned() });
     }
-    Ok(set)
+
+    Ok(nodes)
 }

@@ -1,132 +1,154 @@
-//! Encoding of messages about registers.
+//! The encoding of the messages and replies about registers, the keys of linearizable buckets.
+//!
+//! Most messages go from a leader to the other replicas, and carry the bucket's N and the leader's *round* (its Paxos
+//! ballot). A *proposal* goes the other way: it forwards a client's operation to the leader.
+//!
+//! Transactions use proposals too. A *prepare* wraps one *line* of the transaction, which is an ordinary write, addition
+//! or check. It usually leaves an *intent* that locks the key, and a *resolve* later commits or removes that intent.
 
 use bytes::Bytes;
 use rondo_ring::{PartitionId, ReplicationFactor};
 use rondo_storage::store::{Group, Operation};
-use rondo_storage::versions::intent::{Action, Encoded, IntentAnswer, Prepare, Purpose, Serial, Step};
+use rondo_storage::versions::intent::{Action, Encoded, IntentAnswer, Prepare, Purpose, Serial};
 use rondo_storage::versions::register::Bounds;
 use rondo_storage::versions::{Generation, Object, Round};
 
-use super::{
-    OVERHEAD_BYTES, durability_code, put_answer, put_change, put_failure, take_answer, take_change, take_durability,
-    take_failure,
-};
+use super::answer::{put_answer, put_failure, take_answer, take_failure};
+use super::change::{put_change, take_change};
+use super::{OVERHEAD_BYTES, durability_code, flag_if, take_durability, take_n, take_object};
 use crate::answer::ReadAnswer;
 use crate::message::register::{ForwardedProposal, RegisterAnswer, RegisterMessage, RegisterReply};
 use crate::wire::{
     OBJECT_BYTES_MAX, WireError, put_bytes, put_key, take_bytes, take_key, take_u8, take_u16, take_u32, take_u64,
 };
 
-/// In the flags of a proposal: the time of the request follows. Only from cluster version 9 on.
-const HAS_TIME: u8 = 2;
+/// The first byte of a [`RegisterMessage`].
+mod message_kind {
+    pub(super) const PROMISE: u8 = 1;
+    pub(super) const CONSULT: u8 = 2;
+    pub(super) const ACCEPT: u8 = 3;
+    pub(super) const LEARN: u8 = 4;
+    pub(super) const PROPOSE: u8 = 5;
+    pub(super) const LEASE: u8 = 6;
+    pub(super) const CONFIRM: u8 = 7;
+    pub(super) const SYNC: u8 = 8;
+    pub(super) const ACCEPT_INTO_RESERVE: u8 = 9;
+    pub(super) const STEP_DOWN: u8 = 10;
+}
 
-/// The code of each kind of prepare, with its purpose and whether it names a primary.
-const PREPARES: [(u8, (Purpose, bool)); 8] = [
-    (6, (Purpose::LayOrRefuse, false)),
-    (7, (Purpose::LayOrRefuse, true)),
-    (9, (Purpose::Trial, false)),
-    (10, (Purpose::Recall, false)),
-    (11, (Purpose::Lay { blocks_reads: false }, false)),
-    (12, (Purpose::Lay { blocks_reads: false }, true)),
-    (13, (Purpose::Lay { blocks_reads: true }, false)),
-    (14, (Purpose::Lay { blocks_reads: true }, true)),
-];
+/// The first byte of a [`RegisterReply`].
+mod reply_kind {
+    pub(super) const PROMISED: u8 = 1;
+    pub(super) const OUTVOTED: u8 = 2;
+    pub(super) const READ: u8 = 3;
+    pub(super) const WRITTEN: u8 = 4;
+    pub(super) const FAILED: u8 = 5;
+    pub(super) const INTENT: u8 = 6;
+}
 
 pub(super) fn put_message(out: &mut Vec<u8>, message: &RegisterMessage) {
     match message {
         RegisterMessage::Promise { group, round, after_refill } => {
-            out.extend_from_slice(&[1, u8::from(*after_refill)]);
+            out.extend_from_slice(&[message_kind::PROMISE, u8::from(*after_refill)]);
             out.extend_from_slice(&group.partition.0.to_le_bytes());
-            put_round(out, group.n, *round);
+            put_n_and_round(out, group.n, *round);
         }
         RegisterMessage::Consult { key, n, round, digest } => {
-            out.push(2);
-            put_round(out, *n, *round);
+            out.push(message_kind::CONSULT);
+            put_n_and_round(out, *n, *round);
             put_key(out, key);
-            put_option(out, *digest);
+            put_optional_u64(out, *digest);
         }
         RegisterMessage::Accept { key, n, round, object, durability } => {
-            out.extend_from_slice(&[3, durability_code(*durability)]);
-            put_round(out, *n, *round);
+            out.extend_from_slice(&[message_kind::ACCEPT, durability_code(*durability)]);
+            put_n_and_round(out, *n, *round);
             put_key(out, key);
             put_bytes(out, object);
         }
         RegisterMessage::Learn { key, object } => {
-            out.push(4);
+            out.push(message_kind::LEARN);
             put_key(out, key);
             put_bytes(out, object);
         }
         RegisterMessage::Propose(proposal) => {
-            out.push(5);
+            out.push(message_kind::PROPOSE);
             put_proposal(out, proposal);
         }
         RegisterMessage::Lease { group, round } => {
-            out.push(6);
+            out.push(message_kind::LEASE);
             out.extend_from_slice(&group.partition.0.to_le_bytes());
-            put_round(out, group.n, *round);
+            put_n_and_round(out, group.n, *round);
         }
         RegisterMessage::Confirm { key, n, dot, durability } => {
-            out.extend_from_slice(&[7, durability_code(*durability)]);
-            put_round(out, *n, Round::of(*dot));
+            out.extend_from_slice(&[message_kind::CONFIRM, durability_code(*durability)]);
+            // The receiver rebuilds the dot from the round and the lower 32 bits of the counter.
+            put_n_and_round(out, *n, Round::of(*dot));
             out.extend_from_slice(&(dot.counter as u32).to_le_bytes());
             put_key(out, key);
         }
-        RegisterMessage::Sync => out.push(8),
-        RegisterMessage::StepDown => out.push(10),
+        RegisterMessage::Sync => out.push(message_kind::SYNC),
         RegisterMessage::AcceptIntoReserve { key, n, round, object } => {
-            out.push(9);
-            put_round(out, *n, *round);
+            out.push(message_kind::ACCEPT_INTO_RESERVE);
+            put_n_and_round(out, *n, *round);
             put_key(out, key);
             put_bytes(out, object);
         }
+        RegisterMessage::StepDown => out.push(message_kind::STEP_DOWN),
     }
 }
 
 pub(super) fn take_message(input: &mut Bytes) -> Result<RegisterMessage, WireError> {
     match take_u8(input)? {
-        1 => {
-            let (after_refill, partition) = (take_u8(input)? != 0, PartitionId(take_u16(input)?));
-            let (n, round) = take_round(input)?;
+        message_kind::PROMISE => {
+            let after_refill = take_u8(input)? != 0;
+            let partition = PartitionId(take_u16(input)?);
+            let (n, round) = take_n_and_round(input)?;
             Ok(RegisterMessage::Promise { group: Group { partition, n }, round, after_refill })
         }
-        2 => {
-            let (n, round) = take_round(input)?;
-            Ok(RegisterMessage::Consult { key: take_key(input)?, n, round, digest: take_option(input)? })
+        message_kind::CONSULT => {
+            let (n, round) = take_n_and_round(input)?;
+            let key = take_key(input)?;
+            let digest = take_optional_u64(input)?;
+            Ok(RegisterMessage::Consult { key, n, round, digest })
         }
-        3 => {
+        message_kind::ACCEPT => {
             let durability = take_durability(input)?;
-            let ((n, round), key) = (take_round(input)?, take_key(input)?);
-            let object = take_bytes(input, "object", OBJECT_BYTES_MAX)?;
+            let (n, round) = take_n_and_round(input)?;
+            let key = take_key(input)?;
+            let object = take_object(input)?;
             Ok(RegisterMessage::Accept { key, n, round, object, durability })
         }
-        4 => {
+        message_kind::LEARN => {
             let key = take_key(input)?;
-            Ok(RegisterMessage::Learn { key, object: take_bytes(input, "object", OBJECT_BYTES_MAX)? })
+            let object = take_object(input)?;
+            Ok(RegisterMessage::Learn { key, object })
         }
-        5 => Ok(RegisterMessage::Propose(take_proposal(input)?)),
-        6 => {
+        message_kind::PROPOSE => Ok(RegisterMessage::Propose(take_proposal(input)?)),
+        message_kind::LEASE => {
             let partition = PartitionId(take_u16(input)?);
-            let (n, round) = take_round(input)?;
+            let (n, round) = take_n_and_round(input)?;
             Ok(RegisterMessage::Lease { group: Group { partition, n }, round })
         }
-        7 => {
-            let (durability, (n, round)) = (take_durability(input)?, take_round(input)?);
+        message_kind::CONFIRM => {
+            let durability = take_durability(input)?;
+            let (n, round) = take_n_and_round(input)?;
             let dot = round.dot(take_u32(input)?);
-            Ok(RegisterMessage::Confirm { key: take_key(input)?, n, dot, durability })
-        }
-        8 => Ok(RegisterMessage::Sync),
-        9 => {
-            let (n, round) = take_round(input)?;
             let key = take_key(input)?;
-            let object = take_bytes(input, "object", OBJECT_BYTES_MAX)?;
+            Ok(RegisterMessage::Confirm { key, n, dot, durability })
+        }
+        message_kind::SYNC => Ok(RegisterMessage::Sync),
+        message_kind::ACCEPT_INTO_RESERVE => {
+            let (n, round) = take_n_and_round(input)?;
+            let key = take_key(input)?;
+            let object = take_object(input)?;
             Ok(RegisterMessage::AcceptIntoReserve { key, n, round, object })
         }
-        10 => Ok(RegisterMessage::StepDown),
+        message_kind::STEP_DOWN => Ok(RegisterMessage::StepDown),
         _ => Err(WireError::Value("kind of message about a register")),
     }
 }
 
-/// Estimates the encoded size, never much too low.
+/// Estimates the encoded size. The estimate is never much too low.
 pub(super) fn bytes_expected(message: &RegisterMessage) -> usize {
     let value_bytes = match message {
         RegisterMessage::Promise { .. }
@@ -138,34 +160,45 @@ pub(super) fn bytes_expected(message: &RegisterMessage) -> usize {
         RegisterMessage::Accept { object, .. }
         | RegisterMessage::AcceptIntoReserve { object, .. }
         | RegisterMessage::Learn { object, .. } => object.len(),
-        RegisterMessage::Propose(proposal) => match &proposal.operation {
-            Operation::Resolve(step) => match &**step {
-                Step { action: Action::Commit(members), .. } => members.iter().map(|it| it.key.row().len() + 16).sum(),
-                _ => 0,
-            },
-            operation => operation.change().and_then(|change| change.value.as_ref()).map_or(0, Bytes::len),
-        },
+        RegisterMessage::Propose(proposal) => operation_bytes(&proposal.operation),
     };
+
     let (bucket, key) = message.subject();
     OVERHEAD_BYTES + bucket.len() + key.len() + value_bytes
 }
 
-fn put_round(out: &mut Vec<u8>, n: ReplicationFactor, round: Round) {
+/// Estimates the size of the part of an operation that can be large: its value, or the keys that a commit lists.
+fn operation_bytes(operation: &Operation) -> usize {
+    const SECONDARY_OVERHEAD_BYTES: usize = 16;
+
+    if let Operation::Resolve(step) = operation {
+        let Action::Commit(secondaries) = &step.action else { return 0 };
+        return secondaries.iter().map(|secondary| secondary.key.row().len() + SECONDARY_OVERHEAD_BYTES).sum();
+    }
+
+    let value = operation.change().and_then(|change| change.value.as_ref());
+    value.map_or(0, Bytes::len)
+}
+
+fn put_n_and_round(out: &mut Vec<u8>, n: ReplicationFactor, round: Round) {
     out.push(n.get());
     out.extend_from_slice(&round.0.to_le_bytes());
 }
 
-fn take_round(input: &mut Bytes) -> Result<(ReplicationFactor, Round), WireError> {
-    let n = ReplicationFactor::new(take_u8(input)?).map_err(|_| WireError::Value("n"))?;
-    Ok((n, Round(take_u32(input)?)))
+fn take_n_and_round(input: &mut Bytes) -> Result<(ReplicationFactor, Round), WireError> {
+    let n = take_n(input)?;
+    let round = Round(take_u32(input)?);
+    Ok((n, round))
 }
 
-fn put_option(out: &mut Vec<u8>, number: Option<u64>) {
+fn put_optional_u64(out: &mut Vec<u8>, number: Option<u64>) {
     out.push(u8::from(number.is_some()));
-    number.iter().for_each(|number| out.extend_from_slice(&number.to_le_bytes()));
+    if let Some(number) = number {
+        out.extend_from_slice(&number.to_le_bytes());
+    }
 }
 
-fn take_option(input: &mut Bytes) -> Result<Option<u64>, WireError> {
+fn take_optional_u64(input: &mut Bytes) -> Result<Option<u64>, WireError> {
     match take_u8(input)? {
         0 => Ok(None),
         1 => take_u64(input).map(Some),
@@ -173,11 +206,20 @@ fn take_option(input: &mut Bytes) -> Result<Option<u64>, WireError> {
     }
 }
 
+/// A flag of a proposal: the time of the request follows the flags. From cluster version 9 on.
+const HAS_TIME: u8 = 2;
+
 fn put_proposal(out: &mut Vec<u8>, proposal: &ForwardedProposal) {
-    let asked_us = proposal.operation.change().map(|change| change.attempt.asked_us).filter(|time| *time != 0);
-    let flags = u8::from(proposal.was_attempted) | asked_us.map_or(0, |_| HAS_TIME);
+    // The time belongs to the change, but `put_change` leaves it out. 0 means that there is none.
+    let asked_us = proposal.operation.change().map_or(0, |change| change.attempt.asked_us);
+    let has_time = asked_us != 0;
+
+    let flags = u8::from(proposal.was_attempted) | flag_if(HAS_TIME, has_time);
     out.extend_from_slice(&[proposal.n.get(), flags]);
-    out.extend(asked_us.into_iter().flat_map(u64::to_le_bytes));
+    if has_time {
+        out.extend_from_slice(&asked_us.to_le_bytes());
+    }
+
     out.extend_from_slice(&proposal.reached.to_le_bytes());
     out.extend_from_slice(&proposal.remaining_ms.to_le_bytes());
     out.extend_from_slice(&proposal.start_within_ms.to_le_bytes());
@@ -185,92 +227,206 @@ fn put_proposal(out: &mut Vec<u8>, proposal: &ForwardedProposal) {
     put_operation(out, &proposal.operation);
 }
 
+fn take_proposal(input: &mut Bytes) -> Result<ForwardedProposal, WireError> {
+    let n = take_n(input)?;
+    let flags = take_u8(input)?;
+    let was_attempted = flags & !HAS_TIME != 0;
+    let asked_us = if flags & HAS_TIME != 0 { take_u64(input)? } else { 0 };
+
+    let reached = take_u64(input)?;
+    let remaining_ms = take_u32(input)?;
+    let start_within_ms = take_u32(input)?;
+    let key = take_key(input)?;
+
+    let mut operation = take_operation(input)?;
+    if let Some(change) = operation.change_mut() {
+        change.attempt.asked_us = asked_us;
+    }
+
+    Ok(ForwardedProposal { key, n, operation, reached, was_attempted, remaining_ms, start_within_ms })
+}
+
+/// The first byte of an [`Operation`]. The codes of prepares are in [`PREPARE_KINDS`].
+mod operation_kind {
+    pub(super) const READ: u8 = 0;
+    pub(super) const WRITE: u8 = 1;
+    pub(super) const ADD: u8 = 2;
+    pub(super) const SETTLE: u8 = 3;
+    pub(super) const ADD_WITH_BOUNDS: u8 = 4;
+    pub(super) const CHECK: u8 = 5;
+    pub(super) const RESOLVE: u8 = 8;
+}
+
+/// What the first byte of a prepare stands for.
+struct PrepareKind {
+    code: u8,
+    purpose: Purpose,
+    /// Whether the prepare names the transaction's primary intent.
+    has_primary: bool,
+}
+
+const PREPARE_KINDS: [PrepareKind; 8] = [
+    PrepareKind { code: 6, purpose: Purpose::LayOrRefuse, has_primary: false },
+    PrepareKind { code: 7, purpose: Purpose::LayOrRefuse, has_primary: true },
+    PrepareKind { code: 9, purpose: Purpose::Trial, has_primary: false },
+    PrepareKind { code: 10, purpose: Purpose::Recall, has_primary: false },
+    PrepareKind { code: 11, purpose: Purpose::Lay { blocks_reads: false }, has_primary: false },
+    PrepareKind { code: 12, purpose: Purpose::Lay { blocks_reads: false }, has_primary: true },
+    PrepareKind { code: 13, purpose: Purpose::Lay { blocks_reads: true }, has_primary: false },
+    PrepareKind { code: 14, purpose: Purpose::Lay { blocks_reads: true }, has_primary: true },
+];
+
 fn put_operation(out: &mut Vec<u8>, operation: &Operation) {
     match operation {
-        Operation::Read => out.push(0),
-        Operation::Settle => out.push(3),
+        Operation::Read => out.push(operation_kind::READ),
+        Operation::Settle => out.push(operation_kind::SETTLE),
         Operation::Write(change) => {
-            out.push(1);
+            out.push(operation_kind::WRITE);
             put_change(out, change);
         }
-        Operation::Add(summand, Bounds::NONE, change) => {
-            out.push(2);
-            out.extend_from_slice(&summand.to_le_bytes());
+        Operation::Add(amount, Bounds::NONE, change) => {
+            out.push(operation_kind::ADD);
+            out.extend_from_slice(&amount.to_le_bytes());
             put_change(out, change);
         }
-        Operation::Add(summand, Bounds { min, max }, change) => {
-            out.push(4);
-            out.extend([summand, min, max].into_iter().flat_map(|number| number.to_le_bytes()));
+        Operation::Add(amount, Bounds { min, max }, change) => {
+            out.push(operation_kind::ADD_WITH_BOUNDS);
+            out.extend_from_slice(&amount.to_le_bytes());
+            out.extend_from_slice(&min.to_le_bytes());
+            out.extend_from_slice(&max.to_le_bytes());
             put_change(out, change);
         }
         Operation::Check(change) => {
-            out.push(5);
+            out.push(operation_kind::CHECK);
             put_change(out, change);
         }
         Operation::Prepare(prepare) => {
-            let kind = (prepare.purpose, prepare.primary.is_some());
-            let found = PREPARES.iter().find(|(_, known)| *known == kind);
-            out.push(found.expect("invariant: only a prepare that lays an intent names a primary").0);
+            out.push(prepare_code(prepare));
             out.extend_from_slice(&prepare.attempt.to_le_bytes());
-            prepare.primary.iter().for_each(|primary| put_encoded(out, primary));
+            if let Some(primary) = &prepare.primary {
+                put_encoded(out, primary);
+            }
             put_operation(out, &prepare.line);
         }
         Operation::Resolve(step) => {
-            out.push(8);
+            out.push(operation_kind::RESOLVE);
             put_encoded(out, &**step);
         }
     }
 }
 
-fn take_proposal(input: &mut Bytes) -> Result<ForwardedProposal, WireError> {
-    let n = ReplicationFactor::new(take_u8(input)?).map_err(|_| WireError::Value("n"))?;
-    let flags = take_u8(input)?;
-    let asked_us = if flags & HAS_TIME != 0 { take_u64(input)? } else { 0 };
-    let (was_attempted, reached) = (flags & !HAS_TIME != 0, take_u64(input)?);
-    let (remaining_ms, start_within_ms, key) = (take_u32(input)?, take_u32(input)?, take_key(input)?);
-    let mut operation = take_operation(input)?;
-    if let Some(change) = operation.change_mut() {
-        change.attempt.asked_us = asked_us;
-    }
-    Ok(ForwardedProposal { key, n, operation, reached, was_attempted, remaining_ms, start_within_ms })
+fn prepare_code(prepare: &Prepare) -> u8 {
+    let has_primary = prepare.primary.is_some();
+    let kind = PREPARE_KINDS.iter().find(|kind| kind.purpose == prepare.purpose && kind.has_primary == has_primary);
+    kind.expect("invariant: only a prepare that lays an intent names a primary").code
 }
 
 fn take_operation(input: &mut Bytes) -> Result<Operation, WireError> {
-    Ok(match take_u8(input)? {
-        0 => Operation::Read,
-        3 => Operation::Settle,
-        8 => Operation::Resolve(Box::new(take_encoded(input)?)),
-        kind => match PREPARES.iter().find(|(code, _)| *code == kind) {
-            Some(&(_, (purpose, has_primary))) => {
-                let (attempt, primary) = (take_u64(input)?, has_primary.then(|| take_encoded(input)).transpose()?);
-                let kind = take_u8(input)?;
-                Operation::Prepare(Box::new(Prepare { line: take_line(input, kind)?, attempt, primary, purpose }))
-            }
-            None => take_line(input, kind)?,
-        },
-    })
+    let code = take_u8(input)?;
+    match code {
+        operation_kind::READ => Ok(Operation::Read),
+        operation_kind::SETTLE => Ok(Operation::Settle),
+        operation_kind::RESOLVE => Ok(Operation::Resolve(Box::new(take_encoded(input)?))),
+        _ if let Some(kind) = PREPARE_KINDS.iter().find(|kind| kind.code == code) => take_prepare(input, kind),
+        _ => take_line(input, code),
+    }
 }
 
-/// Reads an operation that can be a line of a transaction.
-fn take_line(input: &mut Bytes, kind: u8) -> Result<Operation, WireError> {
-    Ok(match kind {
-        1 => Operation::Write(Box::new(take_change(input)?)),
-        2 => Operation::Add(take_u64(input)? as i64, Bounds::NONE, Box::new(take_change(input)?)),
-        4 => {
-            let [summand, min, max] = [take_u64(input)?, take_u64(input)?, take_u64(input)?].map(|bits| bits as i64);
-            Operation::Add(summand, Bounds { min, max }, Box::new(take_change(input)?))
+fn take_prepare(input: &mut Bytes, kind: &PrepareKind) -> Result<Operation, WireError> {
+    let attempt = take_u64(input)?;
+    let primary = if kind.has_primary { Some(take_encoded(input)?) } else { None };
+    let line_code = take_u8(input)?;
+    let line = take_line(input, line_code)?;
+
+    let prepare = Prepare { line, attempt, primary, purpose: kind.purpose };
+    Ok(Operation::Prepare(Box::new(prepare)))
+}
+
+/// Takes an operation that can be a line of a transaction. The caller has already taken its code.
+fn take_line(input: &mut Bytes, code: u8) -> Result<Operation, WireError> {
+    match code {
+        operation_kind::WRITE => Ok(Operation::Write(Box::new(take_change(input)?))),
+        operation_kind::ADD => {
+            let amount = take_u64(input)? as i64;
+            let change = take_change(input)?;
+            Ok(Operation::Add(amount, Bounds::NONE, Box::new(change)))
         }
-        5 => Operation::Check(Box::new(take_change(input)?)),
-        _ => return Err(WireError::Value("operation")),
-    })
+        operation_kind::ADD_WITH_BOUNDS => {
+            let amount = take_u64(input)? as i64;
+            let min = take_u64(input)? as i64;
+            let max = take_u64(input)? as i64;
+            let change = take_change(input)?;
+            Ok(Operation::Add(amount, Bounds { min, max }, Box::new(change)))
+        }
+        operation_kind::CHECK => Ok(Operation::Check(Box::new(take_change(input)?))),
+        _ => Err(WireError::Value("operation")),
+    }
 }
 
+/// Writes a part of a transaction for which the storage crate defines the encoding.
 pub(super) fn put_encoded(out: &mut Vec<u8>, part: &impl Encoded) {
     put_bytes(out, &part.encode());
 }
 
 pub(super) fn take_encoded<T: Encoded>(input: &mut Bytes) -> Result<T, WireError> {
-    Ok(T::decode(&take_bytes(input, "intent", OBJECT_BYTES_MAX)?)?)
+    let encoded = take_bytes(input, "intent", OBJECT_BYTES_MAX)?;
+    Ok(T::decode(&encoded)?)
+}
+
+pub(super) fn put_reply(out: &mut Vec<u8>, reply: &RegisterReply) {
+    match reply {
+        RegisterReply::Promised => out.push(reply_kind::PROMISED),
+        RegisterReply::Outvoted(round) => {
+            out.push(reply_kind::OUTVOTED);
+            out.extend_from_slice(&round.0.to_le_bytes());
+        }
+        RegisterReply::Answered(Ok(RegisterAnswer::Read(ReadAnswer { object, acks, n, .. }))) => {
+            out.extend_from_slice(&[reply_kind::READ, *acks, *n]);
+            put_bytes(out, &object.encode());
+        }
+        RegisterReply::Answered(Ok(RegisterAnswer::Written { write, sum })) => {
+            out.push(reply_kind::WRITTEN);
+            put_answer(out, write);
+            put_optional_u64(out, sum.map(|sum| sum as u64));
+        }
+        RegisterReply::Answered(Ok(RegisterAnswer::Intent(answer))) => {
+            out.push(reply_kind::INTENT);
+            put_intent_answer(out, *answer);
+        }
+        RegisterReply::Answered(Err(failure)) => {
+            out.push(reply_kind::FAILED);
+            put_failure(out, failure);
+        }
+    }
+}
+
+pub(super) fn take_reply(input: &mut Bytes) -> Result<RegisterReply, WireError> {
+    match take_u8(input)? {
+        reply_kind::PROMISED => Ok(RegisterReply::Promised),
+        reply_kind::OUTVOTED => Ok(RegisterReply::Outvoted(Round(take_u32(input)?))),
+        reply_kind::READ => {
+            let read = take_read_answer(input)?;
+            Ok(RegisterReply::Answered(Ok(RegisterAnswer::Read(read))))
+        }
+        reply_kind::WRITTEN => {
+            let write = take_answer(input)?;
+            let sum = take_optional_u64(input)?.map(|sum| sum as i64);
+            Ok(RegisterReply::Answered(Ok(RegisterAnswer::Written { write, sum })))
+        }
+        reply_kind::INTENT => {
+            let answer = take_intent_answer(input)?;
+            Ok(RegisterReply::Answered(Ok(RegisterAnswer::Intent(answer))))
+        }
+        reply_kind::FAILED => Ok(RegisterReply::Answered(Err(take_failure(input)?))),
+        _ => Err(WireError::Value("kind of reply about a register")),
+    }
+}
+
+fn take_read_answer(input: &mut Bytes) -> Result<ReadAnswer, WireError> {
+    let acks = take_u8(input)?;
+    let n = take_u8(input)?;
+    let object = Object::decode(&take_object(input)?)?;
+    Ok(ReadAnswer { object: Box::new(object), acks, n, sloppy: false, is_unanimous: true, store: None })
 }
 
 fn put_intent_answer(out: &mut Vec<u8>, answer: IntentAnswer) {
@@ -283,6 +439,7 @@ fn put_intent_answer(out: &mut Vec<u8>, answer: IntentAnswer) {
         IntentAnswer::LaidInDoubt(serial) => (5, Some(serial)),
         IntentAnswer::New => (6, None),
     };
+
     out.push(code);
     if let Some(Serial { generation, counter }) = serial {
         out.extend_from_slice(&generation.0.to_le_bytes());
@@ -303,60 +460,9 @@ fn take_intent_answer(input: &mut Bytes) -> Result<IntentAnswer, WireError> {
     })
 }
 
+/// Takes the number that identifies one intent of a key.
 fn take_serial(input: &mut Bytes) -> Result<Serial, WireError> {
-    Ok(Serial { generation: Generation(take_u32(input)?), counter: take_u64(input)? })
-}
-
-pub(super) fn put_reply(out: &mut Vec<u8>, reply: &RegisterReply) {
-    match reply {
-        RegisterReply::Promised => out.push(1),
-        RegisterReply::Outvoted(round) => {
-            out.push(2);
-            out.extend_from_slice(&round.0.to_le_bytes());
-        }
-        RegisterReply::Answered(Ok(RegisterAnswer::Read(ReadAnswer { object, acks, n, .. }))) => {
-            out.extend_from_slice(&[3, *acks, *n]);
-            put_bytes(out, &object.encode());
-        }
-        RegisterReply::Answered(Ok(RegisterAnswer::Written { write, sum })) => {
-            out.push(4);
-            put_answer(out, write);
-            put_option(out, sum.map(|sum| sum as u64));
-        }
-        RegisterReply::Answered(Ok(RegisterAnswer::Intent(answer))) => {
-            out.push(6);
-            put_intent_answer(out, *answer);
-        }
-        RegisterReply::Answered(Err(failure)) => {
-            out.push(5);
-            put_failure(out, failure);
-        }
-    }
-}
-
-pub(super) fn take_reply(input: &mut Bytes) -> Result<RegisterReply, WireError> {
-    Ok(match take_u8(input)? {
-        1 => RegisterReply::Promised,
-        2 => RegisterReply::Outvoted(Round(take_u32(input)?)),
-        3 => {
-            let (acks, n) = (take_u8(input)?, take_u8(input)?);
-            let object = Object::decode(&take_bytes(input, "object", OBJECT_BYTES_MAX)?)?;
-            RegisterReply::Answered(Ok(RegisterAnswer::Read(ReadAnswer {
-                object: Box::new(object),
-                acks,
-                n,
-                sloppy: false,
-                is_unanimous: true,
-                store: None,
-            })))
-        }
-        4 => {
-            let write = take_answer(input)?;
-            let sum = take_option(input)?.map(|sum| sum as i64);
-            RegisterReply::Answered(Ok(RegisterAnswer::Written { write, sum }))
-        }
-        5 => RegisterReply::Answered(Err(take_failure(input)?)),
-        6 => RegisterReply::Answered(Ok(RegisterAnswer::Intent(take_intent_answer(input)?))),
-        _ => return Err(WireError::Value("kind of reply about a register")),
-    })
+    let generation = Generation(take_u32(input)?);
+    let counter = take_u64(input)?;
+    Ok(Serial { generation, counter })
 }
