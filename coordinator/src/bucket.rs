@@ -1,12 +1,14 @@
-//! Bucket properties. They apply to requests that do not set them.
+//! Bucket properties, such as N, R, W and the TTL. They apply to every request that does not set its own values.
 //!
-//! The enums here contain only the values that this release implements. Any other value is refused with an error that
-//! names it, so a bucket never promises what it does not do.
+//! Clients read and change a [`Bucket`] as JSON, and the catalogue stores the same JSON. [`Bucket::changed`] validates a
+//! change. The enums here contain only the values that this release implements. Any other value is refused with an error
+//! that names it, so a bucket never promises what it does not do.
 //!
-//! To add a property, give [`Bucket`] a field. The compiler then asks for its default, its place in the JSON, and its row
-//! in the table in `properties.rs`.
+//! To add a property, give [`Bucket`] a field. The compiler then asks for its default, its place in the JSON
+//! (`bucket/json.rs`), and its row in the table in `bucket/properties.rs`.
 
 mod indexes;
+mod json;
 mod kind;
 mod levels;
 mod properties;
@@ -19,7 +21,7 @@ use rondo_storage::engine::Durability;
 use rondo_storage::store::feed::FeedStart;
 use rondo_storage::store::{BlindPut, Footprint, Ttl};
 use rondo_storage::versions::{Conflict, Generation, Round};
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::consistency_level::{ConsistencyLevel, LevelUse};
@@ -52,7 +54,7 @@ pub enum Mode {
     Linearizable,
 }
 
-/// Who judges the condition of a write with `local-quorum`.
+/// Which replica evaluates the condition of a write with `local-quorum`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Conditions {
@@ -81,10 +83,10 @@ pub struct Bucket {
     pub conflict: Conflict,
     /// What a write without a context replaces.
     pub blind_put: BlindPut,
-    /// Who judges conditions. The default is not shown, because earlier releases do not know the field.
+    /// Which replica evaluates conditions. The JSON omits the default, because earlier releases do not know the field.
     pub conditions: Conditions,
     /// When a write counts as durable.
-    #[serde(deserialize_with = "durability_word::deserialize")]
+    #[serde(deserialize_with = "json::deserialize_durability")]
     pub durability: Durability,
     /// TTL of a value whose PUT does not set one. In JSON a number of seconds, or null.
     pub ttl: Option<Ttl>,
@@ -96,51 +98,53 @@ pub struct Bucket {
     pub limits: TrafficLimits,
     /// The size in bytes from which the bucket refuses writes that could grow it. Each key counts once, whatever N is.
     pub quota: Option<NonZeroU64>,
-    /// How long a watch can go on after an id without a gap. In JSON a number of seconds, or null.
+    /// How long the change feed keeps changes for watches that resume. In JSON a number of seconds, or null.
     pub keep_changes: Option<Ttl>,
     /// The indexes of JSON fields.
     pub indexes: Indexes,
-    /// Whether likely mistakes are refused. `None` if neither the bucket nor the defaults set it.
+    /// Whether likely mistakes in requests are refused. `None` if neither the bucket nor the defaults set it.
     pub strict: Option<bool>,
-    /// What only nodes set. Clients do not see it.
+    /// Internal state, which only nodes set. Clients do not see it.
     #[serde(skip)]
     pub state: BucketState,
 }
 
-/// What the catalogue has of a bucket beside its properties.
+/// The internal state that the catalogue keeps for a bucket, in addition to its properties.
+///
+/// A node derives the fields that serde skips when it reads the bucket's entry in the catalogue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BucketState {
-    /// Whether a client has set properties since the last reset. The other fields outlast a reset.
+    /// Whether a client has set properties since they were last reset. The other fields survive a reset.
     #[serde(skip)]
     pub has_properties: bool,
-    /// Whether its N stays when the default changes.
+    /// Whether the bucket keeps its N when the cluster's default changes.
     #[serde(skip)]
     pub has_own_n: bool,
-    /// The same for R and W. They are a pair, because a read must meet the writes.
+    /// Whether it keeps its R and W when the defaults change. They are a pair, because reads must overlap writes.
     #[serde(skip)]
     pub has_own_levels: bool,
-    /// The same for `strict`.
+    /// Whether it keeps its `strict` when the default changes.
     #[serde(skip)]
     pub has_own_strict: bool,
-    /// If the bucket began with the default N: the N with which the cluster was founded.
+    /// If the bucket began with the default N: the N with which the cluster was bootstrapped.
     #[serde(skip)]
     pub first_default: Option<ReplicationFactor>,
     /// The first N of the bucket, once `n` has changed while it held data. From then on, only a resize changes its replicas.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resized_from: Option<ReplicationFactor>,
-    /// The present generation.
+    /// The current generation, which rises with each change of mode.
     #[serde(skip_serializing_if = "is_first")]
     pub generation: Generation,
-    /// A random number, while the bucket takes no writes because a node is finding out whether it is empty.
+    /// Set to a random number while writes are paused, so that a node can find out whether the bucket is empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fence: Option<u64>,
-    /// Since when its changes are kept.
+    /// Where the bucket's change feed begins.
     #[serde(rename = "kept_since", skip_serializing_if = "Option::is_none")]
     pub feed_start: Option<FeedStart>,
     /// The last [loss](rondo_ring::Topology::last_loss) that does not close the bucket: an operator has accepted it, or the
     /// bucket became linearizable after it.
-    #[serde(skip_serializing_if = "is_none_yet")]
+    #[serde(skip_serializing_if = "is_zero")]
     pub accepted_loss: u16,
     /// The conversion that is under way.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -154,7 +158,8 @@ pub struct BucketState {
     /// The most keys that were lost when an operator cancelled the last conversion.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost_keys: Option<u64>,
-    /// A round above those of all registers that the bucket had before a conversion.
+    /// The lowest round for the bucket's leaders. It is above every round from before a conversion, so that ETags do
+    /// not go back.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_round: Option<Round>,
 }
@@ -166,8 +171,8 @@ impl BucketState {
     }
 }
 
-fn is_none_yet(loss: &u16) -> bool {
-    *loss == 0
+fn is_zero(number: &u16) -> bool {
+    *number == 0
 }
 
 fn is_first(generation: &Generation) -> bool {
@@ -199,74 +204,6 @@ impl Default for Bucket {
     }
 }
 
-impl Serialize for Bucket {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        #[derive(Serialize)]
-        struct Shown<'a> {
-            n: ReplicationFactor,
-            #[serde(flatten)]
-            eventual: Option<Eventual>,
-            mode: Mode,
-            #[serde(serialize_with = "durability_word::serialize")]
-            durability: Durability,
-            ttl: Option<Ttl>,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            lease_reads: Option<bool>,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            limits: Option<TrafficLimits>,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            quota: Option<NonZeroU64>,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            keep_changes: Option<Ttl>,
-            #[serde(skip_serializing_if = "Indexes::is_empty")]
-            indexes: &'a Indexes,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            strict: Option<bool>,
-        }
-        #[derive(Serialize)]
-        struct Eventual {
-            r: ConsistencyLevel,
-            w: ConsistencyLevel,
-            quorum: QuorumKind,
-            conflict: Conflict,
-            blind_put: BlindPut,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            conditions: Option<Conditions>,
-            max_siblings: u16,
-        }
-
-        // Without `..`, so that a new property does not compile until it is shown. The catalogue stores this JSON.
-        let Self {
-            n,
-            r,
-            w,
-            quorum,
-            mode,
-            conflict,
-            blind_put,
-            conditions,
-            durability,
-            ttl,
-            max_siblings,
-            lease_reads,
-            limits,
-            quota,
-            keep_changes,
-            ref indexes,
-            strict,
-            state: _,
-        } = *self;
-
-        let conditions = Some(conditions).filter(|conditions| *conditions != Conditions::Global);
-        let eventual = Eventual { r, w, quorum, conflict, blind_put, conditions, max_siblings };
-        let eventual = (mode == Mode::Eventual).then_some(eventual);
-        let lease_reads = self.is_linearizable().then_some(lease_reads);
-        let limits = Some(limits).filter(TrafficLimits::are_set);
-        Shown { n, eventual, mode, durability, ttl, lease_reads, limits, quota, keep_changes, indexes, strict }
-            .serialize(serializer)
-    }
-}
-
 /// An invalid field in a bucket's properties. No field was changed.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq, Serialize)]
 #[error("{field}: {value} is not allowed; allowed: {allowed}")]
@@ -280,9 +217,11 @@ pub struct FieldError {
 }
 
 impl FieldError {
-    /// The refusal of this value.
+    /// Creates the error for a value that is not allowed in this field.
     pub fn new(field: &str, value: &Value, allowed: impl Into<String>) -> Self {
-        Self { field: field.into(), value: value.to_string().chars().take(100).collect(), allowed: allowed.into() }
+        const VALUE_CHARS_MAX: usize = 100;
+        let value = value.to_string().chars().take(VALUE_CHARS_MAX).collect();
+        Self { field: field.into(), value, allowed: allowed.into() }
     }
 }
 
@@ -302,49 +241,75 @@ impl Bucket {
     pub fn changed(&self, fields: &Map<String, Value>) -> Result<Self, Vec<FieldError>> {
         let mut bucket = self.clone();
         let mut errors: Vec<FieldError> = Vec::new();
+
         for (field, value) in fields {
             let result = match Property::named(field) {
                 Some(property) => property.set(&mut bucket, value),
-                None => Err(no_such_field(field)),
+                None => Err(describe_known_fields(field)),
             };
             if let Err(allowed) = result {
                 errors.push(FieldError::new(field, value, allowed));
             }
         }
 
+        // The remaining rules involve several properties, so they apply once all fields are set.
         bucket.resolve_strong(fields);
-        for (field, level, usage) in [("r", bucket.r, LevelUse::Read), ("w", bucket.w, LevelUse::Write)] {
-            let is_named = errors.iter().any(|e| e.field == field || e.field == "n");
-            let is_dropped = bucket.is_linearizable() && !fields.contains_key(field);
-            if !is_named
-                && !is_dropped
-                && let Err(e) = level.check(bucket.n, usage)
-            {
-                errors.push(FieldError { field: field.into(), value: level.to_string(), allowed: e.allowed });
-            }
-        }
+        bucket.check_levels(fields, &mut errors);
 
         if bucket.is_linearizable() {
-            if self.is_linearizable() && self.n != bucket.n {
-                let allowed =
-                    format!("{}: only `rondo bucket convert` changes the N of a linearizable bucket", self.n.get());
-                errors.push(FieldError { field: "n".into(), value: bucket.n.get().to_string(), allowed });
-            }
-            if fields.contains_key("durability") && bucket.durability != Durability::Fsync {
-                errors.push(FieldError::new("durability", &fields["durability"], "\"fsync\" in a linearizable bucket"));
-            }
+            bucket.check_linearizable(self, fields, &mut errors);
             bucket.durability = Durability::Fsync;
         }
 
         errors.extend(bucket.refuse_other_kinds(fields));
         bucket.reset_other_kinds();
+
         if errors.is_empty() { Ok(bucket) } else { Err(errors) }
+    }
+
+    /// Adds an error for R or W if it does not fit the bucket's N. `fields` are the fields that were just changed.
+    fn check_levels(&self, fields: &Map<String, Value>, errors: &mut Vec<FieldError>) {
+        for (field, level, usage) in [("r", self.r, LevelUse::Read), ("w", self.w, LevelUse::Write)] {
+            // If the level or N has been refused, this check would see the old value instead of the requested one.
+            let is_already_refused = errors.iter().any(|error| error.field == field || error.field == "n");
+            if is_already_refused {
+                continue;
+            }
+
+            // A linearizable bucket has no R or W, so a level that is left over from before is about to be reset.
+            if self.is_linearizable() && !fields.contains_key(field) {
+                continue;
+            }
+
+            if let Err(error) = level.check(self.n, usage) {
+                errors.push(FieldError { field: field.into(), value: level.to_string(), allowed: error.allowed });
+            }
+        }
+    }
+
+    /// Adds errors for the changes that a linearizable bucket does not allow. `before` has the previous properties.
+    fn check_linearizable(&self, before: &Self, fields: &Map<String, Value>, errors: &mut Vec<FieldError>) {
+        // Registers cannot be resized in place.
+        if before.is_linearizable() && before.n != self.n {
+            let allowed =
+                format!("{}: only `rondo bucket convert` changes the N of a linearizable bucket", before.n.get());
+            errors.push(FieldError { field: "n".into(), value: self.n.get().to_string(), allowed });
+        }
+
+        if let Some(requested) = fields.get("durability")
+            && self.durability != Durability::Fsync
+        {
+            errors.push(FieldError::new("durability", requested, "\"fsync\" in a linearizable bucket"));
+        }
     }
 
     /// The N with which the bucket began. Requests carry it, and [`Topology::replication`](rondo_ring::Topology::replication)
     /// returns the N in force.
     pub fn first_n(&self) -> FirstN {
-        self.state.first_default.map_or(FirstN::Own(self.state.resized_from.unwrap_or(self.n)), FirstN::Default)
+        match self.state.first_default {
+            Some(n) => FirstN::Default(n),
+            None => FirstN::Own(self.state.resized_from.unwrap_or(self.n)),
+        }
     }
 
     /// Whether requests go to the bucket's keys as registers.
@@ -360,11 +325,12 @@ impl Bucket {
 
     /// Whether reads and writes stay in their client's site, unless they set their own R or W.
     pub fn is_local(&self) -> bool {
-        [self.r, self.w] == [ConsistencyLevel::LocalQuorum; 2]
+        self.r == ConsistencyLevel::LocalQuorum && self.w == ConsistencyLevel::LocalQuorum
     }
 
-    /// The replicas that must have a state of a key before a follower of the kept changes gets it: a majority, of the follower's
-    /// site if the bucket's requests need no other.
+    /// The replicas that must have a write before a client that follows the change feed is told of it.
+    ///
+    /// This is a majority of all replicas, or a majority in the client's site if the bucket's requests need no other site.
     pub fn follower_quorum(&self) -> ConsistencyLevel {
         match self.r.at_least_quorum(self.n, self.w) {
             ConsistencyLevel::LocalQuorum if !self.is_linearizable() => ConsistencyLevel::LocalQuorum,
@@ -377,7 +343,7 @@ impl Bucket {
         self.strict == Some(true)
     }
 
-    /// What a key counts towards the quota, besides its versions.
+    /// The overhead that each key counts towards the quota, in addition to its versions.
     pub fn footprint(&self) -> Footprint {
         Footprint::new(self.indexes.len(), self.keep_changes.is_some())
     }
@@ -389,51 +355,37 @@ impl Bucket {
 
     /// Whether objects are stored alike under both properties. If not, a change between them needs an empty bucket.
     pub fn stores_like(&self, other: &Self) -> bool {
-        (self.mode, self.holds_documents()) == (other.mode, other.holds_documents())
+        self.mode == other.mode && self.holds_documents() == other.holds_documents()
     }
 }
 
-fn no_such_field(field: &str) -> String {
-    let lower = field.to_lowercase();
-    if matches!(&*lower, "kind" | "type" | "consistency" | "consistent") {
-        let fields = Bucket::FIELDS.join(", ");
+/// Returns the advice for a client that has sent an unknown field.
+fn describe_known_fields(unknown: &str) -> String {
+    let lowercase = unknown.to_lowercase();
+    let fields = Bucket::FIELDS.join(", ");
+
+    if matches!(&*lowercase, "kind" | "type" | "consistency" | "consistent") {
         return format!("choose the kind with mode=linearizable or conflict=merge. The fields are {fields}");
     }
 
-    // `W` is `w`, and no more like `n` than any other letter.
-    let distance = |known: &&&str| strsim::damerau_levenshtein(known, &lower);
-    let is_near = |known: &&&str| distance(known) <= 2.max(known.len() / 3) && distance(known) < lower.chars().count();
-    let near = Bucket::FIELDS.iter().min_by_key(distance).filter(is_near);
-    let meant = near.map(|known| format!("did you mean {known:?}? ")).unwrap_or_default();
-    format!("{meant}The fields are {}", Bucket::FIELDS.join(", "))
+    let suggestion = match similar_field(&lowercase) {
+        Some(known) => format!("did you mean {known:?}? "),
+        None => String::new(),
+    };
+    format!("{suggestion}The fields are {fields}")
 }
 
-/// Serialization of `Durability` as a word in a bucket's JSON.
-mod durability_word {
-    use rondo_storage::engine::Durability;
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+/// Returns the property whose name is closest to a lowercase name, if it is close enough to be a typo.
+fn similar_field(unknown: &str) -> Option<&'static str> {
+    let distance_to = |known: &str| strsim::damerau_levenshtein(known, unknown);
+    let closest = Bucket::FIELDS.iter().copied().min_by_key(|known| distance_to(known))?;
+    let distance = distance_to(closest);
 
-    #[derive(Serialize, Deserialize)]
-    #[serde(rename_all = "lowercase")]
-    enum DurabilityName {
-        Fsync,
-        Interval,
-    }
+    let is_close = distance <= 2.max(closest.len() / 3);
+    // Any single letter is one edit away from `n`, which does not make it a typo of `n`.
+    let has_something_in_common = distance < unknown.chars().count();
 
-    pub(super) fn serialize<S: Serializer>(durability: &Durability, serializer: S) -> Result<S::Ok, S::Error> {
-        let name = match durability {
-            Durability::Fsync => DurabilityName::Fsync,
-            Durability::Interval => DurabilityName::Interval,
-        };
-        name.serialize(serializer)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Durability, D::Error> {
-        Ok(match DurabilityName::deserialize(deserializer)? {
-            DurabilityName::Fsync => Durability::Fsync,
-            DurabilityName::Interval => Durability::Interval,
-        })
-    }
+    if is_close && has_something_in_common { Some(closest) } else { None }
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
-//! The kinds of bucket, and the properties that a bucket has after it is converted to another kind.
+//! The four kinds of bucket, and the rules for properties that only some kinds have.
+//!
+//! A bucket's *kind* follows from its properties `mode` and `conflict`. A *conversion* (`rondo bucket convert`) changes
+//! the kind of a bucket that holds data, by rewriting all its keys. This file computes the properties that result.
 
 use rondo_storage::versions::Conflict;
 use serde_json::{Map, Value};
@@ -6,7 +9,7 @@ use serde_json::{Map, Value};
 use super::properties::{Conversion, Property};
 use super::{Bucket, FieldError, Mode};
 
-/// What `mode` and `conflict` make of a bucket.
+/// The kind of a bucket, which follows from its `mode` and `conflict`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BucketKind {
     /// Concurrent writes are kept as siblings.
@@ -30,32 +33,33 @@ impl Bucket {
         }
     }
 
-    /// The properties after a conversion that sets these fields. Every other property stays if the new kind has it, and
-    /// so does the state.
+    /// Returns the properties after a conversion that sets these fields. Every other property keeps its value if the
+    /// new kind has it, and the internal state stays too.
     ///
-    /// It differs from [`changed`](Self::changed) in three ways. Only `mode`, `conflict` and `n` can be set. The N of a
-    /// linearizable bucket can change. And `conflict` alone makes a linearizable bucket eventual.
+    /// This differs from [`changed`](Self::changed) in three ways:
+    ///
+    /// - Only `mode`, `conflict` and `n` can be set.
+    /// - The N of a linearizable bucket can change.
+    /// - Setting `conflict` alone makes a linearizable bucket eventual.
     pub fn converted(&self, fields: &Map<String, Value>) -> Result<Self, Vec<FieldError>> {
-        let mut errors = Vec::new();
-        for (field, value) in fields {
-            if Property::named(field).is_some_and(|property| property.conversion() == Conversion::Keeps) {
-                let chosen = Property::names(|property| property.conversion() == Conversion::Chooses);
-                errors.push(FieldError::new(field, value, format!("only {chosen} in a conversion")));
-            }
-        }
+        let errors = refuse_in_conversion(fields);
         if !errors.is_empty() {
             return Err(errors);
         }
 
+        // All keys are written anew, so the N of the old registers does not bind the new ones. Starting from an
+        // eventual bucket makes `changed` allow a new N.
+        let as_eventual = Self { mode: Mode::Eventual, ..self.clone() };
+
+        // A linearizable bucket becomes linearizable again, unless the conversion sets `mode` or `conflict`.
         let mut fields = fields.clone();
         if self.is_linearizable() && !fields.contains_key("conflict") {
             fields.entry("mode").or_insert_with(|| "linearizable".into());
         }
 
-        // All keys are written anew, so the N of the old registers does not bind the new ones.
-        let mut converted = Self { mode: Mode::Eventual, ..self.clone() }.changed(&fields);
+        let mut converted = as_eventual.changed(&fields);
 
-        // The new N may not allow an R or W that stays.
+        // The new N may be too low for the bucket's R or W, which a conversion cannot set.
         if let Err(errors) = &mut converted {
             for error in errors.iter_mut().filter(|error| !fields.contains_key(&error.field)) {
                 error.allowed.push_str("; change it first, with `rondo bucket set`");
@@ -66,14 +70,17 @@ impl Bucket {
 
     /// The properties that this bucket has set, and that it loses when it is [converted](Self::converted) to `after`.
     pub fn lost_by_conversion(&self, after: &Self) -> Vec<&'static str> {
-        let kept = Property::ALL.iter().filter(|property| property.conversion() == Conversion::Keeps);
-        kept.filter(|property| property.differs(self, after)).map(Property::name).collect()
+        let normally_kept = Property::ALL.iter().filter(|property| property.conversion() == Conversion::Keeps);
+        let lost = normally_kept.filter(|property| property.differs(self, after));
+        lost.map(Property::name).collect()
     }
 
-    /// Refuses those of the fields that only other kinds of bucket have.
+    /// Returns an error for each of the fields that only other kinds of bucket have.
     pub(super) fn refuse_other_kinds(&self, fields: &Map<String, Value>) -> Vec<FieldError> {
         let mut errors = Vec::new();
-        for property in Property::ALL.iter().filter(|property| !property.applies_to(self.kind())) {
+        let foreign_properties = Property::ALL.iter().filter(|property| !property.applies_to(self.kind()));
+
+        for property in foreign_properties {
             let name = property.name();
             let Some(value) = fields.get(name) else { continue };
 
@@ -81,11 +88,16 @@ impl Bucket {
                 let own = Property::names(|other| other.applies_to(BucketKind::Linearizable));
                 let allowed = format!("{name} only in eventual buckets; a linearizable bucket has {own}");
                 errors.push(FieldError::new(name, value, allowed));
-            } else if property.differs(self, &Self::default()) {
-                // The default is accepted, so that a client can send a linearizable bucket's JSON back with another mode.
+                continue;
+            }
+
+            // An eventual bucket accepts the default value, so that a client can read a linearizable bucket's JSON and
+            // send it back with another mode.
+            if property.differs(self, &Self::default()) {
                 errors.push(FieldError::new(name, value, format!("{name} only in linearizable buckets")));
             }
         }
+
         errors
     }
 
@@ -96,4 +108,18 @@ impl Bucket {
             property.copy(&Self::default(), self);
         }
     }
+}
+
+/// Returns an error for each of the fields that names a property which a conversion cannot set.
+fn refuse_in_conversion(fields: &Map<String, Value>) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    for (field, value) in fields {
+        if let Some(property) = Property::named(field)
+            && property.conversion() == Conversion::Keeps
+        {
+            let chosen = Property::names(|property| property.conversion() == Conversion::Chooses);
+            errors.push(FieldError::new(field, value, format!("only {chosen} in a conversion")));
+        }
+    }
+    errors
 }

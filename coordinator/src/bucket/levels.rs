@@ -1,4 +1,8 @@
-//! What the R or W that a client asks for means in a bucket.
+//! Turns the R or W that a client asks for into the level with which the request runs in a given bucket.
+//!
+//! Two cases depend on the bucket. The word `strong` stands for a level that makes reads overlap writes, which depends on
+//! the bucket's other level. And a linearizable bucket always uses a majority, so it accepts any level that a majority
+//! satisfies, and refuses the others.
 
 use std::str::FromStr;
 
@@ -26,9 +30,10 @@ impl FromStr for RequestedLevel {
 }
 
 impl Bucket {
-    /// The level with which a request that asks for this one runs. The error describes the allowed values.
+    /// Returns the level with which a request runs. The error describes the allowed values.
     pub fn level(&self, requested: RequestedLevel, usage: LevelUse) -> Result<ConsistencyLevel, String> {
         let RequestedLevel::Exact(level) = requested else { return Ok(self.strong_level(usage)) };
+
         if level.check(self.n, usage).is_err() {
             return Err(self.allowed_levels(usage));
         }
@@ -38,9 +43,11 @@ impl Bucket {
 
         let is_met_by_majority = match level.count(self.n) {
             Some(count) => count <= self.n.get() / 2 + 1,
-            // A majority gives every site what `local-quorum` promises to one. But unlike `each-quorum`, it can be lost with a site.
+            // A majority gives every site the consistency that `local-quorum` promises within one. It does not satisfy
+            // `each-quorum`, because the whole majority can be in one site and be lost with it.
             None => level == ConsistencyLevel::LocalQuorum,
         };
+
         if is_met_by_majority { Ok(ConsistencyLevel::Quorum) } else { Err(self.allowed_levels(usage)) }
     }
 
@@ -55,10 +62,14 @@ impl Bucket {
         format!("{numbers}, one, quorum, local-quorum, {STRONG}; a linearizable bucket always uses a majority")
     }
 
-    /// Gives R or W the level that `strong` stands for, if these fields set it so. The other level must be final.
+    /// Replaces R or W with the level that `strong` stands for, if `fields` sets it to `strong`. The result depends on
+    /// the other level, so call this after all fields have been set.
     pub fn resolve_strong(&mut self, fields: &Map<String, Value>) {
-        let is_strong =
-            |name| fields.get(name).and_then(Value::as_str).is_some_and(|it| rondo_text::is_word(it, STRONG));
+        let is_strong = |name| {
+            let text = fields.get(name).and_then(Value::as_str);
+            text.is_some_and(|text| rondo_text::is_word(text, STRONG))
+        };
+
         if is_strong("r") {
             self.r = self.strong_level(LevelUse::Read);
         }
@@ -67,21 +78,28 @@ impl Bucket {
         }
     }
 
-    /// What `strong` stands for. It is a word, so that it stays strong with another N.
+    /// Returns the level that `strong` stands for: at least a majority, and enough to overlap the bucket's other level.
+    /// The result is a word rather than a number, so that it stays strong if N changes.
     pub fn strong_level(&self, usage: LevelUse) -> ConsistencyLevel {
         let other = match usage {
             LevelUse::Read => self.w,
             LevelUse::Write => self.r,
         };
 
-        match (other.count(self.n), usage) {
-            (Some(count), _) if 2 * count >= self.n.get() => ConsistencyLevel::Quorum,
-            (Some(_), _) => ConsistencyLevel::All,
-            // A majority of all replicas includes a majority of some site.
-            (None, _) if other == ConsistencyLevel::EachQuorum => ConsistencyLevel::Quorum,
-            // The other side uses a majority of its own site, which can be any.
-            (None, LevelUse::Read) => ConsistencyLevel::All,
-            (None, LevelUse::Write) => ConsistencyLevel::EachQuorum,
+        if let Some(other_count) = other.count(self.n) {
+            let overlaps_majority = 2 * other_count >= self.n.get();
+            return if overlaps_majority { ConsistencyLevel::Quorum } else { ConsistencyLevel::All };
+        }
+
+        // A majority of all replicas includes a majority of some site, and `each-quorum` has a majority of every site.
+        if other == ConsistencyLevel::EachQuorum {
+            return ConsistencyLevel::Quorum;
+        }
+
+        // The other level is `local-quorum`. Its clients can be in any site, so this level must cover every site.
+        match usage {
+            LevelUse::Read => ConsistencyLevel::All,
+            LevelUse::Write => ConsistencyLevel::EachQuorum,
         }
     }
 }

@@ -1,5 +1,12 @@
-//! The table of bucket properties. For each one it says which kinds of bucket have it, which cluster version it needs, what
-//! a restore and a conversion do with it, and how it is parsed.
+//! The table of bucket properties, with one row for each field of [`Bucket`].
+//!
+//! Code that handles all properties alike loops over this table, so it cannot overlook one. A row says:
+//!
+//! - `kinds`: which kinds of bucket have the property;
+//! - `requires`: which cluster version some of its values need;
+//! - `restore`: which value wins when a backup is restored to a bucket of another kind;
+//! - `conversion`: whether `rondo bucket convert` can set it;
+//! - `parse`: how its JSON value is parsed.
 
 use rondo_ring::{ClusterVersion, ReplicationFactor};
 use rondo_storage::engine::Durability;
@@ -11,7 +18,7 @@ use super::values::{boolean, duration, keyword, level, number, quota, replicas};
 use super::{Bucket, BucketKind, Conditions, FieldError, Mode, QuorumKind, indexes};
 use crate::consistency_level::LevelUse;
 
-/// A row of the table.
+/// One bucket property: a row of the table.
 #[derive(Debug)]
 pub struct Property {
     name: &'static str,
@@ -20,8 +27,11 @@ pub struct Property {
     requires: &'static [Requirement],
     restore: Restore,
     conversion: Conversion,
+    /// Parses a JSON value and stores it in the property's field.
     set: fn(&mut Bucket, &Value) -> Result<(), String>,
+    /// Copies the field from the first bucket to the second.
     copy: fn(&Bucket, &mut Bucket),
+    /// Compares the field in two buckets.
     differs: fn(&Bucket, &Bucket) -> bool,
 }
 
@@ -29,18 +39,18 @@ pub struct Property {
 #[derive(Debug)]
 struct Requirement {
     version: ClusterVersion,
-    /// Whether the bucket has such a value.
+    /// Whether the bucket has a value that needs `version`.
     applies: fn(&Bucket) -> bool,
-    /// The values that are allowed in earlier versions.
-    before: &'static str,
+    /// Describes the values that are allowed in earlier versions, for the error message.
+    allowed_before: &'static str,
 }
 
-/// What a restore does with a property if it must change the kind of a bucket that has properties of its own.
+/// Which value a property gets when a backup is restored to a bucket that is of another kind and has its own properties.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Restore {
-    /// The value in the backup replaces that of the bucket.
+    /// The value in the backup replaces the bucket's value.
     TakesSaved,
-    /// The bucket keeps its value, unless that is the default.
+    /// The bucket keeps its value, unless it only has the default.
     PrefersOwn,
 }
 
@@ -49,7 +59,7 @@ enum Restore {
 pub(super) enum Conversion {
     /// The operator can set it. Such properties decide how and where keys are stored.
     Chooses,
-    /// It stays, if the new kind has it.
+    /// The property keeps its value, if the new kind of bucket has the property.
     Keeps,
 }
 
@@ -57,7 +67,7 @@ const ALL: &[BucketKind] = &[BucketKind::Siblings, BucketKind::Lww, BucketKind::
 const EVENTUAL: &[BucketKind] = &[BucketKind::Siblings, BucketKind::Lww, BucketKind::Merge];
 const LINEARIZABLE: &[BucketKind] = &[BucketKind::Linearizable];
 
-/// Builds the table from one row for each field of [`Bucket`]. `parse` gets the JSON value and the present properties.
+/// Builds the table from one row for each field of [`Bucket`]. `parse` gets the JSON value and the current properties.
 macro_rules! table {
     ($($field:ident {
         kinds: $kinds:expr,
@@ -94,7 +104,7 @@ table! {
         requires: &[Requirement {
             version: ClusterVersion::NINE_COPIES,
             applies: |bucket| bucket.n.get() > ReplicationFactor::EARLIER_MAX,
-            before: "1 to 7",
+            allowed_before: "1 to 7",
         }],
         restore: Restore::PrefersOwn,
         conversion: Conversion::Chooses,
@@ -130,7 +140,7 @@ table! {
     }
     conflict {
         kinds: EVENTUAL,
-        // `merge` needs a decided catalogue, which the edit of the bucket's entry checks.
+        // `merge` needs a catalogue that the voters decide. The server checks that when it edits the bucket's entry.
         requires: &[],
         restore: Restore::TakesSaved,
         conversion: Conversion::Chooses,
@@ -150,7 +160,7 @@ table! {
         requires: &[Requirement {
             version: ClusterVersion::REGIONS,
             applies: |bucket| bucket.conditions != Conditions::Global,
-            before: "global",
+            allowed_before: "global",
         }],
         restore: Restore::TakesSaved,
         conversion: Conversion::Keeps,
@@ -196,7 +206,7 @@ table! {
         requires: &[Requirement {
             version: ClusterVersion::QUOTAS,
             applies: |bucket| bucket.quota.is_some(),
-            before: "null",
+            allowed_before: "null",
         }],
         restore: Restore::PrefersOwn,
         conversion: Conversion::Keeps,
@@ -207,7 +217,7 @@ table! {
         requires: &[Requirement {
             version: ClusterVersion::REGIONS,
             applies: |bucket| bucket.keep_changes.is_some(),
-            before: "null",
+            allowed_before: "null",
         }],
         restore: Restore::PrefersOwn,
         conversion: Conversion::Keeps,
@@ -219,12 +229,12 @@ table! {
             Requirement {
                 version: ClusterVersion::REGIONS,
                 applies: |bucket| !bucket.indexes.is_empty(),
-                before: "null",
+                allowed_before: "null",
             },
             Requirement {
                 version: ClusterVersion::INDEX_OPTIONS,
                 applies: |bucket| bucket.indexes.values().any(|index| !index.is_plain()),
-                before: "lists of JSON Pointers",
+                allowed_before: "lists of JSON Pointers",
             },
         ],
         restore: Restore::PrefersOwn,
@@ -236,7 +246,7 @@ table! {
         requires: &[Requirement {
             version: ClusterVersion::STRICT_BUCKETS,
             applies: |bucket| bucket.strict.is_some(),
-            before: "null",
+            allowed_before: "null",
         }],
         restore: Restore::PrefersOwn,
         conversion: Conversion::Keeps,
@@ -268,6 +278,7 @@ impl Property {
     /// The names of the selected properties, as in `n, mode and ttl`.
     pub(super) fn names(is_selected: impl Fn(&Self) -> bool) -> String {
         let names = Vec::from_iter(Self::ALL.iter().filter(|property| is_selected(property)).map(Self::name));
+
         match names.split_last() {
             Some((last, others)) if !others.is_empty() => format!("{} and {last}", others.join(", ")),
             _ => names.concat(),
@@ -278,7 +289,7 @@ impl Property {
         self.conversion
     }
 
-    /// Sets it, or returns the allowed values.
+    /// Sets the property in `bucket`. The error describes the allowed values.
     pub(super) fn set(&self, bucket: &mut Bucket, value: &Value) -> Result<(), String> {
         (self.set)(bucket, value)
     }
@@ -293,21 +304,28 @@ impl Property {
 }
 
 impl Bucket {
-    /// Refuses the properties that need a later cluster version. The errors quote the `fields` of the request.
+    /// Returns an error for each property whose value needs a later cluster version than `version`. The errors quote
+    /// the values from `fields`, the client's request.
     pub fn refused_in(&self, version: ClusterVersion, fields: &Map<String, Value>) -> Vec<FieldError> {
         let mut errors = Vec::new();
+        let is_unmet = |requirement: &Requirement| version < requirement.version && (requirement.applies)(self);
+
         for property in Property::ALL {
-            let unmet = property.requires.iter().find(|it| version < it.version && (it.applies)(self));
-            if let Some(requirement) = unmet {
-                let value = fields.get(property.name).unwrap_or(&Value::Null);
-                let allowed = format!("{}, until the upgrade of the cluster is finished", requirement.before);
-                errors.push(FieldError::new(property.name, value, allowed));
-            }
+            let Some(requirement) = property.requires.iter().find(|requirement| is_unmet(requirement)) else {
+                continue;
+            };
+
+            let value = fields.get(property.name).unwrap_or(&Value::Null);
+            let allowed = format!("{}, until the upgrade of the cluster is finished", requirement.allowed_before);
+            errors.push(FieldError::new(property.name, value, allowed));
         }
+
         errors
     }
 
-    /// The properties of a bucket of another kind, which has `own`, after a backup with these properties is restored to it.
+    /// Returns the properties that a bucket has after a backup of another kind of bucket is restored to it.
+    ///
+    /// `self` has the properties in the backup, and `own` has the bucket's properties before the restore.
     #[must_use]
     pub fn restored_over(&self, own: &Self, defaults: &Self) -> Self {
         let mut restored = self.clone();

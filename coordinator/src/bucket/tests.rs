@@ -57,7 +57,7 @@ fn every_bad_field_is_named_with_what_is_allowed() {
     for (sent, meant) in [("W", Some("w")), ("TTL", Some("ttl")), ("Blind-Put", Some("blind_put")), ("x", None)] {
         let suggested = meant.map(|meant| format!("did you mean {meant:?}? ")).unwrap_or_default();
         let expected = format!("{suggested}The fields are {}", Bucket::FIELDS.join(", "));
-        assert_eq!(no_such_field(sent), expected, "{sent}");
+        assert_eq!(describe_known_fields(sent), expected, "{sent}");
     }
     assert!(!allowed("r").contains("each-quorum"));
 }
