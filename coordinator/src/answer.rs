@@ -1,4 +1,8 @@
-//! Results of client requests.
+//! The results with which a coordinator answers a request: [`WriteAnswer`], [`ReadAnswer`] and [`Failure`].
+//!
+//! The HTTP server turns them into responses. Besides a causal context, a client's context token can carry *citations*:
+//! the receipts of recent requests on the key. They come back with the client's next write, so that replicas which
+//! missed those requests still recognise their retries (docs/internals/retries.md).
 
 use std::time::Duration;
 
@@ -36,17 +40,18 @@ pub struct WriteAnswer {
     pub citations: Citations,
     /// The total after an increment.
     pub sum: Option<i64>,
-    /// True if an earlier request with the same `Idempotency-Key` was carried out, and this is its answer. False if that attempt
-    /// may be one that a node has made for the present request. Only from cluster version 10 on.
+    /// True if an earlier request with the same `Idempotency-Key` was carried out, and this is its answer. It is false
+    /// if the earlier attempt may have been a node's own attempt at the current request. From cluster version 10 on.
     pub is_replayed: bool,
 }
 
 /// The result of a read that has R votes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadAnswer {
-    /// The merge of everything that the voters hold. It still contains tombstones and expired versions (C5: `shown`
-    /// filters them). If the key was never written, it has no siblings and an empty context. It is boxed, because the answer
-    /// passes through many hands, and each would copy it.
+    /// The merge of the copies of all replicas that voted. If the key was never written, it has no siblings and an
+    /// empty context. It still contains tombstones and expired versions, which `shown` filters out later (C5).
+    ///
+    /// It is boxed because the answer passes through many functions, each of which would copy it.
     pub object: Box<Object>,
     /// Votes at the time of the answer.
     pub acks: u8,
@@ -54,13 +59,14 @@ pub struct ReadAnswer {
     pub n: u8,
     /// True if one of the votes came from a fallback.
     pub sloppy: bool,
-    /// True if all voters held the same.
+    /// True if all replicas that voted had the same copy.
     pub is_unanimous: bool,
-    /// The time until this node's own store had answered, if it was asked and has answered.
+    /// How long this node's own store took to reply. `None` if it was not asked or has not replied.
     pub store: Option<Duration>,
 }
 
 impl ReadAnswer {
+    /// Whether a majority of the replicas voted, without the help of fallbacks.
     fn has_majority(&self) -> bool {
         !self.sloppy && self.acks > self.n / 2
     }
@@ -74,24 +80,33 @@ impl ReadAnswer {
         }
     }
 
-    /// Takes expired values out of the context, unless a majority of the replicas has answered. Another replica may have renewed
-    /// them, and a write with this context would then replace a value that its client has never seen. The context keeps all
-    /// that the request's own, `seen`, has. Afterwards the object is only fit to be shown.
+    /// Removes expired versions from the context, unless a majority of the replicas has voted. Otherwise:
+    ///
+    /// 1. Ann renews a value's TTL. Replica n1 misses the renewal.
+    /// 2. Bob reads only n1, where the value has expired. He sees no value, but his context covers it.
+    /// 3. Bob writes with that context, and replaces a live value that he has never seen.
+    ///
+    /// `seen` is the context that came with the request, and stays covered. After this call the object may only be
+    /// shown to the client, and must not be stored or merged.
     pub fn withhold_expired(&mut self, now_us: u64, seen: Option<&CausalContext>) {
-        if !self.has_majority() && self.object.register().is_none() {
-            let mut context = std::mem::take(&mut self.object.context);
-            let expired = self.object.siblings.iter().filter(|version| version.has_expired(now_us));
-            for version in expired {
-                self.object.withhold(version.dot, &mut context);
-                seen.into_iter().for_each(|seen| context.join(seen));
-            }
-            self.object.context = context;
+        if self.has_majority() || self.object.register().is_some() {
+            return;
         }
+
+        let mut context = std::mem::take(&mut self.object.context);
+        let expired = self.object.siblings.iter().filter(|version| version.has_expired(now_us));
+        for version in expired {
+            self.object.withhold(version.dot, &mut context);
+            if let Some(seen) = seen {
+                context.join(seen);
+            }
+        }
+        self.object.context = context;
     }
 
-    /// The answer to a read that began in this generation of its bucket. A replica that is behind may have sent an object
-    /// that has ended. A later object shows that the read has followed the rules of another mode, so it fails.
+    /// Checks the object against the generation that its bucket had when the read began.
     pub fn in_generation(mut self, generation: Generation) -> Result<Self, Failure> {
+        // The bucket's mode has changed, so the read has followed the rules of the wrong mode.
         if self.object.generation > generation {
             return Err(Failure::Unavailable {
                 required: self.acks,
@@ -100,9 +115,12 @@ impl ReadAnswer {
                 outcome: Outcome::NotApplied,
             });
         }
+
+        // A replica that is behind has sent an object from before a change of mode. That object no longer exists.
         if self.object.generation < generation {
             *self.object = Object::default();
         }
+
         Ok(self)
     }
 }
@@ -163,13 +181,14 @@ pub enum Failure {
         /// The receipts that the client's token must cite (V14).
         citations: Citations,
     },
-    /// The client gave the same name to an earlier write of the key with another value (422). Nothing was written.
+    /// The client used the same `Idempotency-Key` for an earlier write with another value (422). Nothing was written.
     IdempotencyKeyReused,
     /// The key may have forgotten an earlier attempt of the request, so this one was not carried out (503).
     OutcomeForgotten,
     /// A later line of the same batch has taken effect on the key (409). Nothing was written.
     Overtaken,
-    /// The key has the intent of a transaction. A client learns that only once its deadline has passed (504). Nothing was written.
+    /// A transaction has locked the key. A client gets this failure only once its deadline has passed (504). Nothing
+    /// was written.
     Locked(Box<Lock>),
     /// The value is not a whole number, or the sum would be out of range (409). Nothing was written.
     NotANumber,
@@ -183,11 +202,12 @@ pub enum Failure {
     LowDisk,
     /// Too many requests are in flight (429). Nothing was begun.
     Busy,
-    /// The key has siblings of this size, which is more than [the read may hold](crate::get::ReadRequest::siblings_bytes_max).
-    /// The caller reserves the memory and reads again, so no client gets this.
+    /// The key's siblings take this many bytes, which is more than
+    /// [the read may hold](crate::get::ReadRequest::siblings_bytes_max). The caller reserves the memory and reads again,
+    /// so no client gets this failure.
     NeedsMemory(usize),
-    /// This node may not coordinate the write, because the key has these replicas. Nothing was begun. The answer to a
-    /// node that forwarded the write, never to a client.
+    /// This node may not coordinate the write, because the key has these replicas. Nothing was begun. Only a node that
+    /// has forwarded the write gets this failure, never a client.
     Moved(Box<MovedReplicas>),
 }
 
@@ -202,12 +222,12 @@ impl Failure {
 }
 
 impl Quorum {
-    /// Returns the failure of a request that cannot get these votes.
+    /// Returns the failure of a request that cannot reach this quorum.
     pub(crate) fn unavailable(&self, outcome: Outcome) -> Failure {
         Failure::Unavailable { required: self.required(), acked: self.acked(), n: self.n(), outcome }
     }
 
-    /// Returns the failure of a request that did not get these votes by its deadline.
+    /// Returns the failure of a request that did not reach this quorum by its deadline.
     pub(crate) fn timed_out(&self, outcome: Outcome) -> Failure {
         Failure::TimedOut { required: self.required(), acked: self.acked(), n: self.n(), outcome }
     }

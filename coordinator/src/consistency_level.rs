@@ -1,4 +1,7 @@
-//! R and W as requests and buckets give them: a number or a word.
+//! Consistency levels: the values of R and W, as a request or a bucket states them.
+//!
+//! A level is a number or a word such as `quorum`. This file parses, validates and encodes levels. `quorum.rs` applies a
+//! level to the replicas of a key, and counts their votes.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -11,7 +14,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// The word for [`RequestedLevel::Strong`](crate::RequestedLevel::Strong).
 pub(crate) const STRONG: &str = "strong";
 
-/// The number of replicas that must vote (R) or acknowledge (W). Its order is only for sorting.
+/// In the one-byte code of a level, this bit marks a word. The other bits are then its position in
+/// [`ConsistencyLevel::NAMES`]. Without this bit they are a number of replicas.
+const IS_WORD: u8 = 0x80;
+
+/// The number of replicas that must vote (R) or acknowledge (W). The derived order does not rank levels by strength.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConsistencyLevel {
     /// This number of the N replicas, from 1 to N.
@@ -29,7 +36,7 @@ pub enum ConsistencyLevel {
     EachQuorum,
 }
 
-/// Whether a choice is used as R or W.
+/// Whether a level is used as R or W.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LevelUse {
     /// R, for reads.
@@ -49,6 +56,7 @@ pub struct ConsistencyLevelError {
 }
 
 impl ConsistencyLevel {
+    /// The levels that are words. Their order determines their [codes](Self::code).
     const NAMES: [(&str, Self); 5] = [
         ("one", Self::One),
         ("quorum", Self::Quorum),
@@ -57,46 +65,69 @@ impl ConsistencyLevel {
         ("each-quorum", Self::EachQuorum),
     ];
 
-    /// Returns the choice if it is valid for this N and this use.
+    /// Returns the level if it is valid for this N and this use.
     pub fn check(self, n: ReplicationFactor, usage: LevelUse) -> Result<Self, ConsistencyLevelError> {
-        let fits = match self {
+        let is_valid = match self {
             Self::Count(count) => (1..=n.get()).contains(&count),
             Self::EachQuorum => usage == LevelUse::Write,
             _ => true,
         };
-        let refused = || ConsistencyLevelError { value: self.to_string(), allowed: Self::allowed(n, usage) };
-        if fits { Ok(self) } else { Err(refused()) }
+
+        if !is_valid {
+            return Err(ConsistencyLevelError { value: self.to_string(), allowed: Self::allowed(n, usage) });
+        }
+        Ok(self)
     }
 
-    /// Returns true if both choices need the same number of replicas in any layout: `one` equals 1, `all` equals N.
+    /// Returns true if both levels need the same number of replicas in any layout: `one` equals 1, `all` equals N.
     pub fn is_equivalent(self, other: Self, n: ReplicationFactor) -> bool {
-        self == other || self.count(n).is_some_and(|count| other.count(n) == Some(count))
+        match (self.count(n), other.count(n)) {
+            (Some(count), Some(other_count)) => count == other_count,
+            _ => self == other,
+        }
     }
 
-    /// Returns true if the choice counts the replicas by their sites.
+    /// Returns true if the level counts the replicas by their sites.
     pub fn is_regional(self) -> bool {
         matches!(self, Self::LocalQuorum | Self::EachQuorum)
     }
 
-    /// Raises an R to a majority. If writes have a regional `w`, a majority of the client's site meets them.
+    /// Raises this R to at least a majority, for a read that must see the writes made with `w`.
     #[must_use]
     pub fn at_least_quorum(self, n: ReplicationFactor, w: Self) -> Self {
+        // A regional level has no count, and `None` compares as less than any number.
         match self.count(n).cmp(&Self::Quorum.count(n)) {
             Ordering::Greater => self,
+            // A majority of the client's site is enough to overlap regional writes.
             Ordering::Less if w.is_regional() => Self::LocalQuorum,
             Ordering::Less | Ordering::Equal => Self::Quorum,
         }
     }
 
-    /// Returns the choice that means the same for replicas with another N, while a bucket is resized to `n`. Two choices with
-    /// R + W > `n` then meet in every set of replicas.
+    /// Returns the level to use while a bucket is resized to `n`, when its sets of replicas differ in size.
+    ///
+    /// A fixed number is turned into `quorum` or `all`, which adapt to each set. If R + W > `n`, the resulting read and
+    /// write quorums overlap in a set of any size.
     #[must_use]
     pub fn for_any_n(self, n: ReplicationFactor) -> Self {
-        match (self, self.count(n)) {
-            (Self::Count(_) | Self::One, Some(count)) if count > n.get() / 2 + 1 => Self::All,
-            (Self::Count(_) | Self::One, Some(count)) if 2 * count >= n.get() => Self::Quorum,
-            _ => self,
+        let count = match self {
+            Self::Count(count) => count,
+            Self::One => 1,
+            _ => return self,
+        };
+
+        let majority = n.get() / 2 + 1;
+        if count > majority {
+            return Self::All;
         }
+
+        let is_at_least_half = 2 * count >= n.get();
+        if is_at_least_half {
+            return Self::Quorum;
+        }
+
+        // This level overlaps only levels above a majority, and those become `all`.
+        self
     }
 
     /// Returns the number of replicas, or `None` if it depends on sites.
@@ -112,26 +143,35 @@ impl ConsistencyLevel {
 
     /// Describes the allowed values, as text for people.
     pub fn allowed(n: ReplicationFactor, usage: LevelUse) -> String {
-        let words = Self::NAMES.iter().filter(|(_, level)| usage == LevelUse::Write || *level != Self::EachQuorum);
-        let words: Vec<&str> = words.map(|(word, _)| *word).collect();
+        let is_allowed = |level: Self| usage == LevelUse::Write || level != Self::EachQuorum;
+        let words: Vec<&str> =
+            Self::NAMES.iter().filter(|(_, level)| is_allowed(*level)).map(|(word, _)| *word).collect();
+
         let most = n.get();
         let numbers = if most == 1 { "1".into() } else { format!("1 to {most}") };
+
         format!("{numbers}, {}, {STRONG}", words.join(", "))
     }
 
-    /// Encodes the choice as one byte, for the wire and for compact formats.
+    /// Encodes the level as one byte, for the wire and for compact formats.
     pub(crate) fn code(self) -> u8 {
-        match self {
-            Self::Count(count) => count & 0x7f,
-            word => 0x80 | Self::NAMES.iter().position(|(_, w)| *w == word).unwrap_or(0) as u8,
+        if let Self::Count(count) = self {
+            return count & !IS_WORD;
         }
+
+        let position = Self::NAMES.iter().position(|(_, level)| *level == self).unwrap_or(0);
+        IS_WORD | position as u8
     }
 
-    /// Decodes the choice from one byte, or returns `None` if the byte is invalid.
+    /// Decodes the level from one byte, or returns `None` if the byte is invalid.
     pub(crate) fn from_code(code: u8) -> Option<Self> {
+        if code & IS_WORD != 0 {
+            let position = usize::from(code & !IS_WORD);
+            return Self::NAMES.get(position).map(|(_, level)| *level);
+        }
+
         match code {
             1..=ReplicationFactor::MAX => Some(Self::Count(code)),
-            _ if code & 0x80 != 0 => Self::NAMES.get(usize::from(code & 0x7f)).map(|(_, level)| *level),
             _ => None,
         }
     }
@@ -143,15 +183,17 @@ impl FromStr for ConsistencyLevel {
     /// Parses a word, or a number from 1 to 9 without a sign.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let typed = rondo_text::word(text);
-        let level = Self::NAMES.iter().find(|(word, _)| *word == typed).map(|(_, level)| *level);
-        let number = || match typed.as_bytes() {
-            [digit @ b'1'..=b'9'] => Some(Self::Count(digit - b'0')),
-            _ => None,
-        };
-        level.or_else(number).ok_or_else(|| {
-            let most = ReplicationFactor::new(ReplicationFactor::MAX).expect("the maximum is in range");
-            ConsistencyLevelError { value: cut(text), allowed: Self::allowed(most, LevelUse::Write) }
-        })
+
+        if let Some((_, level)) = Self::NAMES.iter().find(|(word, _)| *word == typed) {
+            return Ok(*level);
+        }
+        if let [digit @ b'1'..=b'9'] = typed.as_bytes() {
+            return Ok(Self::Count(digit - b'0'));
+        }
+
+        // The bucket is not known here, so the error lists every level that some bucket allows.
+        let highest_n = ReplicationFactor::new(ReplicationFactor::MAX).expect("the maximum is in range");
+        Err(ConsistencyLevelError { value: cut_for_error(text), allowed: Self::allowed(highest_n, LevelUse::Write) })
     }
 }
 
@@ -171,8 +213,11 @@ impl fmt::Display for ConsistencyLevel {
 impl Serialize for ConsistencyLevel {
     /// Writes a number or a word to JSON and TOML, and one byte to compact formats.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if !serializer.is_human_readable() {
+            return serializer.serialize_u8(self.code());
+        }
+
         match self {
-            _ if !serializer.is_human_readable() => serializer.serialize_u8(self.code()),
             Self::Count(count) => serializer.serialize_u8(*count),
             word => serializer.collect_str(word),
         }
@@ -184,10 +229,13 @@ impl<'de> Deserialize<'de> for ConsistencyLevel {
         if deserializer.is_human_readable() {
             return deserializer.deserialize_any(LevelVisitor);
         }
-        Self::from_code(u8::deserialize(deserializer)?).ok_or_else(|| de::Error::custom("not a quorum"))
+
+        let code = u8::deserialize(deserializer)?;
+        Self::from_code(code).ok_or_else(|| de::Error::custom("not a quorum"))
     }
 }
 
+/// Accepts a level as either a number or a string.
 struct LevelVisitor;
 
 impl Visitor<'_> for LevelVisitor {
@@ -210,8 +258,9 @@ impl Visitor<'_> for LevelVisitor {
     }
 }
 
-fn cut(text: &str) -> String {
-    text.chars().take(100).collect()
+fn cut_for_error(text: &str) -> String {
+    const CHARS_MAX: usize = 100;
+    text.chars().take(CHARS_MAX).collect()
 }
 
 #[cfg(test)]

@@ -1,5 +1,9 @@
-//! What the catalogue has of a bucket's conversion (docs/decisions/0120-converting-a-bucket.md). It is all that a node needs to
-//! take the conversion over.
+//! The progress of a bucket conversion, as the catalogue records it (docs/decisions/0120-converting-a-bucket.md).
+//!
+//! A *conversion* changes the kind or the N of a bucket that holds data. One node, the *runner*, closes the bucket and
+//! copies its values to a hidden *staging bucket*, in pages of many keys. It then gives the bucket its new properties,
+//! writes the values back, and deletes the copy. If the runner fails, this record is all that another node needs to take
+//! over.
 
 use rondo_ring::NodeId;
 use rondo_storage::store::ConversionStep;
@@ -11,28 +15,28 @@ const STAGING_PREFIX: &str = "rondo.conversion.";
 /// A conversion that is under way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conversion {
-    /// A random number.
+    /// A random number that identifies the conversion and its staging bucket.
     pub id: u64,
     /// The node that does the work.
     pub runner: NodeId,
-    /// What it does at present.
+    /// The current step.
     pub step: ConversionStep,
-    /// What it has copied to the staging bucket.
+    /// How much has been copied to the staging bucket.
     pub copied: Extent,
-    /// What it has written back.
+    /// How much has been written back from the staging bucket.
     pub filled: Extent,
-    /// What holds it up.
+    /// What the conversion is waiting for, if it cannot proceed.
     pub obstacle: Option<Holdup>,
-    /// Rises every few seconds, so that other nodes see that the runner is alive.
+    /// A heartbeat counter. It rises every few seconds, so that other nodes see that the runner is alive.
     pub beat: u32,
 }
 
-/// The first pages of a staging bucket.
+/// A part of a staging bucket, counted from its first page.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extent {
-    /// Their number.
+    /// The number of pages.
     pub pages: u64,
-    /// The number of keys in them.
+    /// The number of keys in those pages.
     pub keys: u64,
 }
 
@@ -57,7 +61,7 @@ impl Conversion {
         Self { id, runner, step: ConversionStep::Draining, copied: nothing, filled: nothing, obstacle: None, beat: 0 }
     }
 
-    /// Whether the bucket refuses clients.
+    /// Whether the bucket refuses clients. It reopens for the last step, which only deletes the copy.
     pub fn closes_bucket(&self) -> bool {
         self.step != ConversionStep::Cleaning
     }
@@ -67,7 +71,7 @@ impl Conversion {
         format!("{STAGING_PREFIX}{id:016x}")
     }
 
-    /// Whether this is the name of a [staging bucket](Self::staging_bucket). Clients can neither see nor use those.
+    /// Whether this is the name of a [staging bucket](Self::staging_bucket). Clients can neither see nor use one.
     pub fn is_staging_bucket(name: &str) -> bool {
         let Some(id) = name.strip_prefix(STAGING_PREFIX) else { return false };
         id.len() == 16 && id.bytes().all(|digit| digit.is_ascii_hexdigit())

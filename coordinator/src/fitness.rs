@@ -1,4 +1,7 @@
-//! What the view says about a node's vote. A slow node and an absent one are both suspect, but only one of them is worth waiting for.
+//! Classifies a node by how soon it can acknowledge a write, according to this node's view of the cluster.
+//!
+//! A request uses this to decide whether to wait for a late leader or coordinator, or to bypass it. Liveness alone is not
+//! enough: the failure detector suspects both a slow node and an absent one, but only the slow one is worth waiting for.
 
 use rondo_ring::{Liveness, NodeId, View};
 
@@ -9,22 +12,28 @@ pub(crate) enum Fitness {
     Prompt,
     /// It is suspect, has stalled or has stepped down, but it may still vote in time.
     Slow,
-    /// It is down or answers nothing, or it cannot store a write in time.
+    /// It is down or completely unresponsive, or it cannot store a write in time.
     Unable,
 }
 
 impl Fitness {
     pub(crate) fn of(node: NodeId, view: &View) -> Self {
         let liveness = liveness(view, node);
-        if liveness == Liveness::Down || view.is_silent(node) {
+
+        let is_unreachable = liveness == Liveness::Down || view.is_silent(node);
+        if is_unreachable {
             return Self::Unable;
         }
-        if view.is_full(node) || view.is_stuck(node) {
+
+        let cannot_store = view.is_full(node) || view.is_stuck(node);
+        if cannot_store {
             return Self::Unable;
         }
+
         if liveness == Liveness::Suspect || view.is_stalled(node) {
             return Self::Slow;
         }
+
         Self::Prompt
     }
 
@@ -32,13 +41,14 @@ impl Fitness {
         self != Self::Unable
     }
 
-    /// Whether a request is better off with the vote of such a node than with that of a late one.
+    /// Whether a node with this fitness can stand in for a late node. It must be prompt, or fitter than the late one.
     pub(crate) fn can_replace(self, late: Self) -> bool {
         self == Self::Prompt || self < late
     }
 }
 
-/// A node that the view does not know has just joined, so it is up.
+/// Returns the node's liveness. The view reports a node that it does not know as down, but such a node has only just
+/// joined, so it counts as up here.
 pub(crate) fn liveness(view: &View, node: NodeId) -> Liveness {
     match view.liveness(node) {
         Liveness::Down if view.topology().member(node).is_none() => Liveness::Up,

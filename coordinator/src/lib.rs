@@ -1,62 +1,16 @@
-//! Request coordination: turns one client request into operations on the N replicas of a key.
+//! Request coordination: turns one client request into operations on the N replicas of a key (Dynamo, SOSP 2007,
+//! section 4.5).
 //!
-//! The state machines here do no I/O (Dynamo, SOSP 2007, section 4.5). Each request is one [`put::Write`] or
-//! [`get::Read`], which takes [`Event`]s and returns [`Action`]s. The driver owns the store, the sockets and the clock:
-//! `node` in production, the simulator in tests.
+//! Each request is a state machine that does no I/O, such as a [`put::Write`] or a [`get::Read`]. It takes [`Event`]s
+//! and returns [`Action`]s. Its caller, the *driver*, owns the store, the sockets and the clock. The driver carries out
+//! each action, and passes the result back as the next event. It is `node` in production, and the simulator in tests.
 //!
-//! These invariants hold. A write asserts those that follow from its own state, and never relies on a peer or a client for that.
+//! A request begins by *planning*: it looks up the key's replicas in the current topology. It then *answers* the client
+//! as soon as enough replicas have replied, and may continue in the background with repairs and hints.
 //!
-//! - **C1** A client write has exactly one dot, unless its second round replaces that by a later one. Only a replica coordinates
-//!   it; in a sloppy quorum a fallback does if no replica can be reached. A forwarded write goes to a second replica only if the first
-//!   cannot have begun it, or if both would leave one sibling (`write_id`).
-//! - **C2** A write succeeds only with W durable acknowledgements of distinct replicas. In a sloppy quorum they come from
-//!   distinct nodes, each a replica or a fallback for another replica, and the answer says whether a fallback was counted.
-//! - **C3** `not-applied` is reported only if no replica can have taken the write.
-//! - **C4** A read succeeds only with R votes of distinct replicas, and returns only what those replicas hold. A replica
-//!   whose copy is unknown, damaged or not trusted does not vote. In a sloppy quorum fallbacks count as in C2, but
-//!   fallbacks that hold nothing of the key are not an answer without a replica's vote.
-//! - **C5** Tombstones and expired versions are filtered after the merge, never before.
-//! - **C6** Every request is answered exactly once, by its deadline.
-//! - **C7** A read sends every replica that it found behind what that replica lacks. The answer does not wait for it.
-//! - **C8** A listing is in byte order, without duplicates, and complete. It decides on a key only after R replicas of
-//!   the key's partition have reported what they hold of it ([`list::List`]). Within a group, a sloppy quorum counts
-//!   fallbacks as in C4. One vote is always a replica's, because a listing says that all other keys have no value.
-//! - **C9** A read asks another replica once a slow one takes longer than the other replicas do. At most one read in
-//!   twenty, and a few more, may do so. Reads that avoid a replica that answers no requests at all do not count towards
-//!   this limit, and neither do those before a write without a condition.
-//! - **C10** A hint is kept for every replica that misses a write which is durable here, on this node or on a fallback.
-//!   A replica misses a write if it is down or does not acknowledge it in the write's time.
-//! - **C11** A replica that has no room for a write, or does not know yet that it is to take it, is asked again for as long
-//!   as the client waits.
-//! - **C12** A blind write replaces every write that W replicas acknowledged before it, if W is a majority. It never
-//!   replaces a write that was requested after this one was answered.
-//! - **C13** While the nodes agree on which nodes are up, and on who owns a key, one replica judges every condition on the
-//!   key, against what a quorum holds. It is not passed over for being as slow as the other replicas ([`pace`]).
-//! - **C14** While a partition changes hands, a write needs W acknowledgements of its old and W of its new replicas. Only
-//!   replicas that reads ask coordinate writes and judge conditions.
-//! - **C15** A partition that changes hands fails no request. A request that was planned for other replicas continues with
-//!   the present ones, and keeps the votes of replicas that stay. A read keeps none if the N of its bucket changes.
-//!   It follows at most four changes of one partition.
-//! - **C16** Blind PUTs at a majority do not conflict while all replicas answer. One that succeeds is never hidden by a version
-//!   that was acknowledged before it began.
-//! - **C17** With W above 1, a write that may have been attempted before reads a quorum first. A node that has sent a write to
-//!   several replicas reports success only after an attempt that was marked as a retry (V12).
-//! - **C18** A sloppy request passes over several silent nodes within a second, with the default settings, even if they are
-//!   believed to be up. The limit of C9 does not hold it back.
-//! - **C19** `local-quorum` counts in the [site](sites) of the node that the client asked, whichever replica coordinates. For the
-//!   clients of one site, it is the majority of C12, C16 and C17. Only a condition makes it wait for another site.
-//! - **C20** A request turns away from a [stalled](rondo_ring::Responsiveness) node after the failover delay, but never while that
-//!   node may still begin it. A node that is only late keeps the request.
-//! - **C21** A node that [cannot write](rondo_ring::View::can_write) leaves its clients' writes, conditions and the lead to the
-//!   other replicas, if C22 allows it. The last of the replicas that are up never declines.
-//! - **C22** No node is passed over whose vote its successor needs. That holds for leaders, judges and the coordinators of forwarded
-//!   writes, and for a node that would step down. A slow node is needed unless prompt replicas make a quorum without it. One that cannot
-//!   vote is needed unless prompt or slow ones do, but a request waits only 2 s for a node that answers nothing at all.
-//! - **C30** A drained node acknowledges a write only once another node has it too, unless the key has no other replica.
-//! - **C31** Two replicas that can reach each other never evaluate conditions on one key at the same time, and the later one reads what
-//!   the earlier one has written ([`evaluators`]). A node that stops finishes its conditional writes before it closes its peer port.
+//! # Where to start reading
+//! Read [`Action`] and [`Event`] below, then `src/get.rs` and `src/put.rs`.
 //!
-//! # Code map
 //! - Writes: `src/put.rs` lists the kinds of write and their phases. `src/put/` has a file for each side path:
 //!   forwarding, hints, sloppy and local quorums, partition moves, a failing local disk, the read before a retry, and
 //!   the second round. `src/forwarder.rs` tracks which nodes were asked, for registers too.
@@ -66,9 +20,70 @@
 //! - Transactions: `src/transaction.rs`. Each write leaves an intent. `src/transaction/resolution.rs` decides what
 //!   another request does when it finds one.
 //! - Listings and index queries: `src/list.rs` merges and filters pages from R replicas of each partition.
-//! - Slow and distant nodes: `src/timers.rs` and `src/pace.rs` decide how long to wait, and `src/plan/leaders.rs`
-//!   decides from each node's fitness (`src/fitness.rs`) whether it is passed over, and which replica takes over.
+//! - Slow and distant nodes: `src/timers.rs` and `src/pace.rs` decide how long to wait. `src/plan/leaders.rs` decides
+//!   from each node's fitness (`src/fitness.rs`) whether it is bypassed, and which replica takes over.
+//! - Messages between nodes: `src/message.rs`. Bucket properties: `src/bucket.rs`.
 //! - `src/visibility.rs` tells a watch when reads show a write. `src/staleness.rs` estimates how stale reads are.
+//!
+//! # Invariants
+//! A write asserts the invariants that follow from its own state. No assertion depends on what a peer or a client sends.
+//!
+//! - **C1** A client write has exactly one dot, unless its second round (`src/put/second_round.rs`) replaces that dot
+//!   with a later one. Only a replica coordinates a write. In a sloppy quorum, a fallback does if no replica can be
+//!   reached. A forwarded write goes to a second replica only if the first cannot have begun it, or if both attempts
+//!   would result in a single sibling because they have the same `write_id`.
+//! - **C2** A write succeeds only with W durable acknowledgements from distinct replicas. In a sloppy quorum they come
+//!   from distinct nodes, each a replica or the fallback for a different replica. The answer says whether a fallback
+//!   was counted.
+//! - **C3** `not-applied` is reported only if no replica can have taken the write.
+//! - **C4** A read succeeds only with R votes from distinct replicas, and returns only what those replicas hold. A
+//!   replica whose copy is unknown, damaged or not trusted does not vote. In a sloppy quorum fallbacks count as in C2,
+//!   but if they hold nothing for the key, the read also needs a replica's vote.
+//! - **C5** Tombstones and expired versions are filtered after the merge, never before.
+//! - **C6** Every request is answered exactly once, by its deadline.
+//! - **C7** A read repairs every stale replica that it finds. The answer does not wait for the repair.
+//! - **C8** A listing is in byte order, without duplicates, and complete. It decides on a key only after R replicas of
+//!   the key's partition have reported what they hold for the key ([`list::List`]). Within a group, a sloppy quorum
+//!   counts fallbacks as in C4. One vote is always a replica's, because a listing implies that all other keys have no
+//!   value.
+//! - **C9** A read *hedges*, which means that it asks one more replica, once a slow replica takes longer than the
+//!   others usually do. At most one read in twenty, plus a few more, may hedge. The limit does not apply to a read that
+//!   avoids a completely unresponsive replica, or to the read before an unconditional write.
+//! - **C10** If a write is durable on this node, a hint is kept for every replica that misses it, either on this node
+//!   or on a fallback. A replica misses a write if it is down or does not acknowledge the write in time.
+//! - **C11** A replica that has no room for a write, or does not know yet that it is a replica of the key, is asked
+//!   again for as long as the client waits.
+//! - **C12** If W is a majority, a blind write replaces every write that W replicas acknowledged before it. It never
+//!   replaces a write that was requested after it was answered.
+//! - **C13** While the nodes agree on which nodes are up and on a key's replicas, one replica (the *evaluator*)
+//!   evaluates every condition on the key, against what a quorum holds. The evaluator is not bypassed while it is only
+//!   as slow as the other replicas ([`pace`]).
+//! - **C14** While a partition moves, a write needs W acknowledgements from its old replicas and W from its new ones.
+//!   Only the replicas that serve reads coordinate writes and evaluate conditions.
+//! - **C15** A partition move fails no request. A request that was planned for other replicas continues with the
+//!   current ones, and keeps the votes of the replicas that stay. A read keeps no votes if its bucket's N changes. A
+//!   request follows at most four changes of one partition.
+//! - **C16** Blind PUTs whose W is a majority do not conflict while all replicas respond. A successful one is never
+//!   hidden by a version that was acknowledged before it began.
+//! - **C17** With W above 1, a write that may have been attempted before reads a quorum first. A node that has sent a
+//!   write to several replicas reports success only after an attempt that was marked as a retry (V12).
+//! - **C18** With the default settings, a sloppy request bypasses several unresponsive nodes within a second, even if
+//!   they are believed to be up. The limit on hedging (C9) does not hold it back.
+//! - **C19** `local-quorum` counts replicas in the [site](sites) of the node that the client asked, whichever replica
+//!   coordinates. For the clients of one site, it counts as the majority in C12, C16 and C17. Only a conditional write
+//!   waits for another site.
+//! - **C20** A request abandons a [stalled](rondo_ring::Responsiveness) node after the failover delay, but never while
+//!   that node may still begin the request. A node that is only late keeps the request.
+//! - **C21** A node that [cannot write](rondo_ring::View::can_write) *steps down* if C22 allows it: other replicas
+//!   coordinate its clients' writes, evaluate conditions and lead registers. The last replica that is up never declines.
+//! - **C22** A node is never bypassed if its successor would need its vote. This applies to leaders, evaluators, the
+//!   coordinators of forwarded writes, and nodes that would step down. A slow node is needed unless the prompt replicas
+//!   make a quorum without it. A node that cannot vote is needed unless the prompt and slow replicas make one. However,
+//!   a request waits only 2 s for a completely unresponsive node.
+//! - **C30** A drained node acknowledges a write only once another node has it too, unless the key has no other replica.
+//! - **C31** Two replicas that can reach each other never evaluate conditions on one key at the same time, and the later
+//!   one reads what the earlier one has written ([`evaluators`]). A node that stops finishes its conditional writes
+//!   before it closes its peer port.
 
 pub mod answer;
 pub mod bucket;
@@ -131,13 +146,16 @@ use std::time::Duration;
 /// Monotonic time since an arbitrary origin of this process.
 pub type Now = Duration;
 
-/// A task for the driver. It answers each `Send`, `CatchUp`, `RequestPermission`, `UpdateHere`, `HintHere`, `MergeHere`,
-/// `ReadHere` and `MayHedge` with exactly one event of its kind (`UpdateHere` with `Updated`, then with `Durable` if that was `Ok`). If
-/// this node's store refuses an operation because the partition has other replicas, the event is [`Event::Moved`] instead.
-/// Each event goes to the machine together with the [number](Self::step) of its action.
+/// A task for the driver, which reports the result as an [`Event`].
 ///
-/// Every operation on a store, here or on another node, carries the epoch with which it was planned: `planned` of the
-/// state machine, as it is when the machine returns the action.
+/// The driver returns exactly one event of the matching kind for each `Send`, `CatchUp`, `RequestPermission`,
+/// `HintHere`, `MergeHere`, `ReadHere` and `MayHedge`. For `UpdateHere` it returns `Updated`, and then `Durable` if the
+/// update was `Ok`. If this node's store refuses an operation because the partition has other replicas, the event is
+/// [`Event::Moved`] instead. The driver passes each event to the state machine together with the
+/// [step number](Self::step) of its action.
+///
+/// Every operation on a store, here or on another node, carries the epoch for which it was planned. The driver reads
+/// that epoch from the state machine's `planned` at the moment when the machine returns the action.
 #[derive(Clone, Debug)]
 pub enum Action {
     /// Read, modify and write the key in this node's store.
@@ -148,15 +166,15 @@ pub enum Action {
         key: Key,
         /// The client's write.
         change: Box<Change>,
-        /// The N that the write was planned for. If the bucket has got another one, the event is [`Event::OtherN`].
+        /// The N that the write was planned for. If the bucket's N has changed since, the event is [`Event::OtherN`].
         n: FirstN,
-        /// Replicas that are down. A hint for each is kept here, in the same batch. Mostly empty.
+        /// The replicas that are down, usually none. The store keeps a hint for each, in the same batch as the write.
         hint_for: SmallVec<NodeId, 1>,
         /// The latest time to begin. After it the write is refused as [`StoreError::GivenUp`].
         begin_until: Now,
     },
-    /// Apply the write to the hints that this node keeps for the key's replicas, none of which can be reached, and keep
-    /// the result as hints. Answered as `UpdateHere`.
+    /// Coordinate a write as a fallback, because none of the key's replicas can be reached. The store applies the write
+    /// to the hints that it keeps for those replicas, and keeps the result as hints. The events are as for `UpdateHere`.
     UpdateHints {
         /// The number to return with the result.
         step: StepNumber,
@@ -193,17 +211,18 @@ pub enum Action {
         /// The durability to wait for.
         durability: Durability,
     },
-    /// Run this read, starting with its [`begin`](Read::begin).
+    /// Run this read on behalf of a write, starting with [`Read::begin`]. The event is `CaughtUp`.
     CatchUp(StepNumber, Box<Read>),
-    /// Ask this node's [`Evaluators`](evaluators::Evaluators) whether the write may evaluate its condition. The write gets a ticket
-    /// with its first such action, and keeps it while it [is evaluating](Write::is_evaluating).
+    /// Ask this node's [`Evaluators`](evaluators::Evaluators) whether the write may evaluate its condition. The first
+    /// such action gives the write a ticket, which orders it among competing writes. The write keeps the ticket while
+    /// it [is evaluating](Write::is_evaluating).
     RequestPermission(StepNumber, Box<evaluators::Evaluation>),
     /// Read the key from this node's store.
     ReadHere {
         /// The key to read.
         key: Key,
     },
-    /// Read the hints that this node keeps for other nodes. Answered as `ReadHere`.
+    /// Read the hints that this node keeps for other nodes. The event is as for `ReadHere`.
     ReadHintsHere {
         /// The key to read.
         key: Key,
@@ -219,8 +238,9 @@ pub enum Action {
         /// The time to give up, with `ReplicaError::TimedOut`.
         deadline: Now,
     },
-    /// Ask whether the read may ask one replica more than it needs, because a replica is late. The driver agrees if the
-    /// [`HedgeBudget`] allows it, or if the late replica answers no requests at all: the extra request then replaces one.
+    /// Ask whether the read may hedge: contact one replica more than it needs, because a replica is late. The driver
+    /// agrees if the [`HedgeBudget`] allows it. It also agrees if the late replica is completely unresponsive, because
+    /// the extra request then only replaces a lost one.
     MayHedge {
         /// The replica that is late.
         late: NodeId,
@@ -234,7 +254,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// The number to return with each event that answers this action.
+    /// The number to return with each event that results from this action.
     pub fn step(&self) -> StepNumber {
         match self {
             Self::UpdateHere { step, .. }
@@ -260,9 +280,9 @@ impl Action {
 pub enum Event {
     /// The store queued the write of `UpdateHere`, or refused it.
     Updated(Result<Updated, StoreError>),
-    /// The read of `CatchUp` was answered.
+    /// `CatchUp` finished.
     CaughtUp(Box<Result<ReadAnswer, Failure>>),
-    /// The answer to `RequestPermission`.
+    /// The response to `RequestPermission`.
     Permission(evaluators::Permission),
     /// The write of `UpdateHere` is durable here, or it failed and is not stored.
     Durable(Result<(), EngineError>),
@@ -284,17 +304,17 @@ pub enum Event {
     /// This node's store refused `UpdateHere`, `UpdateHints`, `MergeHere`, `ReadHere` or `ReadHintsHere`, because the
     /// partition has these replicas now. Nothing was done.
     Moved(Box<MovedReplicas>),
-    /// `UpdateHere` was refused, because the bucket was empty and has got this N meanwhile. Nothing was done.
+    /// `UpdateHere` was refused, because the bucket was empty and its N has changed to this one. Nothing was done.
     OtherN(FirstN),
     /// The time of `WakeAt` has come.
     Wake,
-    /// The answer to `MayHedge`.
+    /// The response to `MayHedge`.
     MayHedge(bool),
 }
 
 /// The actions that follow from one event.
 ///
-/// They are on the heap, because an action has some 400 bytes, and each return would copy all that fit inline.
+/// This is a `Vec` because an action takes about 400 bytes. With inline storage, every return would copy several.
 pub type Actions = Vec<Action>;
 
 /// The connection to the other nodes, through which a driver carries out [`Action::Send`]. `node` implements it over
@@ -319,11 +339,11 @@ pub trait Replicas {
     /// Returns true if the node currently seems to answer none of this node's requests.
     fn is_silent(&self, node: NodeId) -> bool;
 
-    /// Finds out whether the replica `awaited` still answers, and measures the [pace] of this node and of the replicas `others`. Only
-    /// nodes that were not measured lately get a probe.
+    /// Finds out whether the replica `awaited` still responds, and measures the [pace] of this node and of the replicas
+    /// in `others`. Only nodes that have not been measured recently get a probe.
     fn probe_replicas(&self, key: &Key, awaited: NodeId, others: &[NodeId]);
 
-    /// Returns the [pace] of this peer, or of this node if that is slower.
+    /// Returns the [pace] of the peer, or this node's own pace if this node is slower.
     fn pace_of(&self, peer: NodeId) -> Duration;
 
     /// Returns the [pace] of this node and of its peers.
@@ -336,7 +356,7 @@ pub trait Replicas {
 /// The callback that takes a reply.
 pub type ReplyTo = Box<dyn FnOnce(Result<ReplicaReply, ReplicaError>) + Send>;
 
-/// Gives a topology the cluster version that users have.
+/// Raises a topology to the highest cluster version, which is the one that users run.
 #[cfg(test)]
 fn at_highest_version(mut topology: rondo_ring::Topology) -> std::sync::Arc<rondo_ring::Topology> {
     topology.set_cluster_version(rondo_ring::ClusterVersion::HIGHEST);

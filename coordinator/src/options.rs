@@ -1,4 +1,6 @@
-//! Settings of the coordinator.
+//! The `coordinator` section of a node's settings: the timeouts after which a request tries other replicas.
+//!
+//! `timers.rs` derives each request's actual timeouts from these values.
 
 use std::time::Duration;
 
@@ -50,7 +52,7 @@ pub struct OptionError {
 }
 
 impl CoordinatorOptions {
-    /// The shortest time after which a request turns away from a stalled node.
+    /// The shortest time after which a request abandons a node that has stopped responding.
     pub fn failover_delay_min(&self) -> Duration {
         Duration::from_millis(self.forward_patience_ms.into()) / 8
     }
@@ -64,8 +66,13 @@ impl CoordinatorOptions {
             ("down_patience_ms", self.down_patience_ms, 1, 5_000),
             ("background_ms", self.background_ms, 100, 60_000),
         ];
-        let bad = ranges.into_iter().find(|&(_, value, min, max)| !(min..=max).contains(&value));
-        bad.map_or(Ok(()), |(setting, value, min, max)| Err(OptionError { setting, value, min, max }))
+
+        for (setting, value, min, max) in ranges {
+            if !(min..=max).contains(&value) {
+                return Err(OptionError { setting, value, min, max });
+            }
+        }
+        Ok(())
     }
 }
 

@@ -1,8 +1,11 @@
-//! Tells a node that is silent, or far slower than the others, from one that is as slow as all of them.
+//! Stretches timeouts when all nodes are slow, so that only a node that is far slower than the others is bypassed.
 //!
-//! The *pace* of some nodes is the time in which they answer, or sync their disks, at present. The driver measures it. A time limit
-//! is at least a multiple of the pace of the *other* nodes, so it does not change while they are quick. Without that, slow disks or
-//! a shortage of CPU would make the replicas take the lead from each other, and judge conditions side by side.
+//! The *pace* of a set of nodes is the time that they currently take to respond or to sync their disks. The server
+//! measures it. A request waits for a node for at least a multiple of the pace of the *other* nodes, so timeouts do not
+//! change while those nodes are quick.
+//!
+//! With fixed timeouts, slow disks or a shortage of CPU would make every node look faulty. Replicas would keep taking the
+//! leadership of registers from each other, and several would evaluate conditions on one key at the same time.
 
 use std::time::Duration;
 
@@ -12,7 +15,7 @@ use rondo_storage::Key;
 
 use crate::fitness::Fitness;
 
-/// A slower pace is a fault. It must not stretch the time limits without end.
+/// The slowest pace that stretches timeouts. Anything slower is a fault, and must not stretch them without limit.
 pub(crate) const PACE_MAX: Duration = Duration::from_secs(1);
 
 /// How often a request that has waited for the failover delay checks whether its node has stalled.
@@ -21,28 +24,32 @@ pub const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// What a node waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Awaited {
-    /// One answer or sync of another node.
+    /// One response or disk sync of another node.
     Step,
-    /// The promises of a majority.
+    /// The promises of a majority, which a replica needs to become the leader.
     Election,
-    /// The answer of a leader or judge, which may need an election first.
+    /// The response of a leader or of the replica that evaluates a condition, which may need an election first.
     Request,
 }
 
 impl Awaited {
-    /// How long that may take at this pace. A step may have to wait for the one before it, and equal disks vary.
+    /// Returns how long to wait at this pace.
     pub fn limit(self, pace: Duration) -> Duration {
-        let paces = match self {
-            _ if mutant("takes slow for silent") => 0,
+        if mutant("takes slow for silent") {
+            return Duration::ZERO;
+        }
+
+        // Even one step is allowed several times the pace: it may queue behind another step, and equal disks vary.
+        let multiple = match self {
             Self::Step => 6,
             Self::Election => 12,
             Self::Request => 16,
         };
-        paces * pace.min(PACE_MAX)
+        multiple * pace.min(PACE_MAX)
     }
 }
 
-/// What a request uses to compare a late node with the other replicas.
+/// The measurements with which a request compares a late node with the other replicas. The server supplies them.
 #[derive(Clone, Copy)]
 pub struct Measure<'a> {
     /// The newest view of this node.
@@ -53,16 +60,21 @@ pub struct Measure<'a> {
     pub pace_of: &'a dyn Fn(NodeId) -> Duration,
 }
 
-/// The pace of the slowest member that any majority of N replicas may have to wait for (C22).
+/// Returns the pace of the slowest member that a majority of N replicas may have to wait for (C22).
 ///
-/// A majority can do without some of its replicas. Members that cannot vote use up that allowance first.
+/// For example, with N=3 a majority can do without one replica, so the second slowest member sets the pace. If a member
+/// is down, a majority may need all the other replicas, so the slowest member sets it.
 pub fn of_majorities(view: &View, n: ReplicationFactor, pace_of: impl Fn(NodeId) -> Duration) -> Duration {
     let members = view.topology().members();
-    let voters = members.iter().filter(|member| Fitness::of(member.id, view).can_vote());
-    let mut paces = Vec::from_iter(voters.map(|member| pace_of(member.id)));
+    let able_members = members.iter().filter(|member| Fitness::of(member.id, view).can_vote());
+    let mut paces = Vec::from_iter(able_members.map(|member| pace_of(member.id)));
     paces.sort_unstable();
 
+    // A majority can do without a minority of its replicas. Members that cannot vote use up that allowance first.
     let replicas = members.len().min(n.get().into());
-    let spare = (replicas.saturating_sub(1) / 2).saturating_sub(members.len() - paces.len());
-    paces.into_iter().nth_back(spare).unwrap_or_default()
+    let minority = replicas.saturating_sub(1) / 2;
+    let unable_members = members.len() - paces.len();
+    let slowest_to_skip = minority.saturating_sub(unable_members);
+
+    paces.into_iter().nth_back(slowest_to_skip).unwrap_or_default()
 }

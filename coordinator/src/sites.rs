@@ -1,5 +1,6 @@
-//! Sites: the groups of nodes in which `local-quorum` and `each-quorum` count. A site is a region, or a zone in a cluster without
-//! regions (docs/start/consistency.md, "Local quorums").
+//! Sites: the groups of nodes within which `local-quorum` and `each-quorum` count replicas.
+//!
+//! A site is a region, or a zone in a cluster without regions (docs/start/consistency.md, "Local quorums").
 
 use std::collections::BTreeSet;
 
@@ -7,24 +8,30 @@ use rondo_ring::regions::region_of;
 use rondo_ring::{NodeId, Topology};
 use rondo_storage::versions::Metadata;
 
-/// The site of a zone with this full name.
+/// Returns the region that a zone's full name includes, or the zone itself if the name includes none.
 pub(crate) fn site_of_zone(zone: &str) -> &str {
     region_of(zone).unwrap_or(zone)
 }
 
-/// The site of a member. It is empty for any other node.
+/// Returns the node's site, or an empty name if the node is not a member.
 pub fn site(topology: &Topology, node: NodeId) -> &str {
     topology.member(node).map_or("", |member| site_of_zone(&member.zone))
 }
 
-/// Whether another site has the same [mark](Metadata::mark_of) as that of this member. A mark is a hash of only 32 bits.
+/// Whether another site has the same [mark](Metadata::mark_of) as this member's site.
+///
+/// A plain overwrite with `local-quorum` stores the mark of its site, so that it hides only concurrent overwrites from
+/// the same site. The mark is a 32-bit hash of the site's name, so two sites can collide.
 pub(crate) fn shares_its_mark(topology: &Topology, node: NodeId) -> bool {
-    let own = site(topology, node);
-    let (mark, sites) = (Metadata::mark_of(own), topology.members().iter().map(|member| site_of_zone(&member.zone)));
-    sites.filter(|other| *other != own).any(|other| Metadata::mark_of(other) == mark)
+    let own_site = site(topology, node);
+    let own_mark = Metadata::mark_of(own_site);
+
+    let mut all_sites = topology.members().iter().map(|member| site_of_zone(&member.zone));
+    all_sites.any(|other| other != own_site && Metadata::mark_of(other) == own_mark)
 }
 
-/// The sites of the members that `is_wanted` selects.
+/// Returns the sites of the members that `is_wanted` selects.
 pub fn sites(topology: &Topology, is_wanted: impl Fn(NodeId) -> bool) -> BTreeSet<&str> {
-    topology.members().iter().filter(|member| is_wanted(member.id)).map(|member| site_of_zone(&member.zone)).collect()
+    let wanted = topology.members().iter().filter(|member| is_wanted(member.id));
+    wanted.map(|member| site_of_zone(&member.zone)).collect()
 }

@@ -1,11 +1,15 @@
-//! Staleness of reads with partial quorums: the WARS model of "Probabilistically Bounded Staleness" (Bailis,
-//! Venkataraman, Franklin, Hellerstein and Stoica, VLDB 2012).
+//! Estimates how stale reads are when R + W ≤ N, with a Monte Carlo simulation. It is the WARS model of
+//! "Probabilistically Bounded Staleness" (Bailis, Venkataraman, Franklin, Hellerstein and Stoica, VLDB 2012).
 //!
-//! A write reaches a replica after W, and its acknowledgement returns after another A. A read reaches the replica after
-//! R, and its answer returns after another S. The write is acknowledged at the w-th smallest W + A. A read that begins
-//! t after that is fresh if one of the r replicas that it uses had the write when the read arrived:
-//! acknowledgement + t + R ≥ W. So each trial has one time from which a read is fresh. The distribution of that time
-//! over all trials is the result.
+//! As in the paper, the capitals W, A, R and S are delays in this file, and the quorum sizes are `r` and `w`. A *trial*
+//! is one write and one later read, with four random delays for each replica:
+//!
+//! - The write reaches the replica after W, and its acknowledgement returns after another A.
+//! - The read reaches the replica after R, and its response returns after another S.
+//!
+//! The client's write is acknowledged at the `w`-th smallest W + A. A read that begins t later is *fresh* if one of the
+//! `r` replicas that it uses has the write when the read arrives: acknowledgement + t + R ≥ W. So each trial has a time
+//! from which reads are fresh. The result is the distribution of that time over all trials.
 //!
 //! The model does no I/O. The caller supplies the delays and their randomness.
 
@@ -24,14 +28,14 @@ pub struct Delays {
     pub ack_ms: f64,
     /// R: from the start of the read until it reaches the replica.
     pub read_ms: f64,
-    /// S: from then until the coordinator has the answer.
+    /// S: from then until the coordinator has the response.
     pub answer_ms: f64,
 }
 
-/// The replicas whose answers a read uses.
+/// The replicas whose responses a read uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadsFrom {
-    /// All replicas are asked, and the first r answers count. This is the model of the paper.
+    /// All replicas are asked, and the first r responses count. This is the model of the paper.
     Fastest,
     /// The r replicas with the lowest index are asked. [`Read`](crate::Read) does this, with its own replica first.
     Nearest,
@@ -41,6 +45,7 @@ pub enum ReadsFrom {
 #[derive(Clone, Debug)]
 pub struct Trials {
     n: usize,
+    /// `n` consecutive entries for each trial, one for each replica.
     delays: Vec<Delays>,
 }
 
@@ -49,27 +54,33 @@ impl Trials {
     /// the reader would ask them.
     pub fn draw(n: usize, count: usize, mut draw: impl FnMut(&mut [Delays])) -> Self {
         let mut delays = vec![Delays::default(); n * count];
-        delays.chunks_exact_mut(n).for_each(&mut draw);
+        for trial in delays.chunks_exact_mut(n) {
+            draw(trial);
+        }
         Self { n, delays }
     }
 
-    /// Returns when a read with r sees a write with w. Both are 1 to n.
+    /// Returns how soon a read from `r` replicas sees a write to `w` replicas. Both are from 1 to n.
     pub fn staleness(&self, r: usize, w: usize, reads_from: ReadsFrom) -> Staleness {
-        Staleness(self.each(|trial| fresh_from_ms(trial, r, w, reads_from)))
+        Staleness(self.measure_trials(|trial| fresh_from_ms(trial, r, w, reads_from)))
     }
 
     /// Returns the latencies of a read with r, in ms.
     pub fn read_latency(&self, r: usize, reads_from: ReadsFrom) -> Sorted {
-        self.each(|trial| answers_used(trial, r, reads_from).iter().map(Delays::read_trip_ms).fold(0.0, f64::max))
+        self.measure_trials(|trial| {
+            let replicas = replicas_read(trial, r, reads_from);
+            replicas.iter().map(Delays::read_trip_ms).fold(0.0, f64::max)
+        })
     }
 
     /// Returns the latencies of a write with w, in ms.
     pub fn write_latency(&self, w: usize) -> Sorted {
-        self.each(|trial| acknowledged_ms(trial, w))
+        self.measure_trials(|trial| acknowledged_ms(trial, w))
     }
 
-    fn each(&self, evaluate: impl FnMut(&[Delays]) -> f64) -> Sorted {
-        Sorted::new(self.delays.chunks_exact(self.n).map(evaluate).collect())
+    fn measure_trials(&self, measure: impl FnMut(&[Delays]) -> f64) -> Sorted {
+        let trials = self.delays.chunks_exact(self.n);
+        Sorted::new(trials.map(measure).collect())
     }
 }
 
@@ -102,21 +113,27 @@ impl Staleness {
 /// Returns how long after the acknowledgement a read must begin to be fresh in this trial, in ms. If the result is
 /// negative, every read is fresh.
 ///
-/// With r + w > n the read uses a replica that has acknowledged. Its W is at most the time of the acknowledgement, in
-/// floating point too, because a sum is not rounded below its larger part. So the result is never positive.
+/// With r + w > n the result is never positive. The read then uses a replica that has acknowledged the write, and that
+/// replica's W is at most the time of the acknowledgement. This holds in floating point too, because a sum is never
+/// rounded below its larger part.
 pub fn fresh_from_ms(trial: &[Delays], r: usize, w: usize, reads_from: ReadsFrom) -> f64 {
     let acknowledged = acknowledged_ms(trial, w);
-    let from = |delays: &Delays| (delays.write_ms - acknowledged) - delays.read_ms;
-    answers_used(trial, r, reads_from).iter().map(from).fold(f64::INFINITY, f64::min)
+    let replica_fresh_from = |delays: &Delays| (delays.write_ms - acknowledged) - delays.read_ms;
+
+    // One fresh replica is enough, so the earliest one decides.
+    let replicas = replicas_read(trial, r, reads_from);
+    replicas.iter().map(replica_fresh_from).fold(f64::INFINITY, f64::min)
 }
 
+/// Returns the time at which the coordinator has `w` acknowledgements.
 fn acknowledged_ms(trial: &[Delays], w: usize) -> f64 {
     let mut trips: SmallVec<f64, 7> = trial.iter().map(Delays::write_trip_ms).collect();
     trips.sort_unstable_by(f64::total_cmp);
     trips[w - 1]
 }
 
-fn answers_used(trial: &[Delays], r: usize, reads_from: ReadsFrom) -> SmallVec<Delays, 7> {
+/// Returns the delays of the `r` replicas whose responses the read uses.
+fn replicas_read(trial: &[Delays], r: usize, reads_from: ReadsFrom) -> SmallVec<Delays, 7> {
     let mut used = SmallVec::from(trial);
     if reads_from == ReadsFrom::Fastest {
         used.sort_unstable_by(|one: &Delays, other| one.read_trip_ms().total_cmp(&other.read_trip_ms()));
@@ -125,13 +142,15 @@ fn answers_used(trial: &[Delays], r: usize, reads_from: ReadsFrom) -> SmallVec<D
     used
 }
 
-/// Returns the probability that a read misses each of the last k writes, if no write spreads beyond its w replicas and
-/// each write picks them anew: (C(n−w, r) / C(n, r))^k (k-staleness in the paper). It is an upper bound for every real
-/// system.
+/// Returns the probability that a read misses each of the last k writes (k-staleness in the paper).
+///
+/// The formula is (C(n−w, r) / C(n, r))^k. It assumes that each write picks its w replicas anew and never spreads beyond
+/// them, so it is an upper bound for every real system.
 pub fn p_misses_last(n: u32, r: u32, w: u32, k: u32) -> f64 {
-    // C(n−w, r) / C(n, r), factor by factor.
-    let factor = |i: u32| f64::from(n.saturating_sub(w + i)) / f64::from(n - i);
-    (0..r).map(factor).product::<f64>().powi(k as i32)
+    // The probability that the next replica lacks the write, after the read has picked `picked` that lack it.
+    let p_next_lacks = |picked: u32| f64::from(n.saturating_sub(w + picked)) / f64::from(n - picked);
+    let p_misses_one: f64 = (0..r).map(p_next_lacks).product();
+    p_misses_one.powi(k as i32)
 }
 
 #[cfg(test)]

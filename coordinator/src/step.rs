@@ -1,10 +1,12 @@
-//! The number by which a machine knows which of its actions an event answers.
+//! Step numbers, by which a request's state machine matches each event to the action that caused it.
 
-/// The number of a step of a request. The driver takes it from an action, and returns it with each event that answers the action.
+/// The number of one step of a request. The driver copies it from an action to each event that results from the action.
 ///
-/// A [`Write`](crate::Write) numbers each action. A [`Register`](crate::Register) gives one number to all actions of a step, and
-/// an event means nothing in a later one. A [`Read`](crate::Read) needs none, because it asks each node one thing at a time. Its
-/// actions have the default, which the other machines give to no action.
+/// - A [`Write`](crate::Write) gives each action a number of its own.
+/// - A [`Register`](crate::Register) gives the same number to all actions of a step, and ignores events from earlier
+///   steps.
+/// - A [`Read`](crate::Read) needs no numbers, because it has only one request to each node at a time. Its actions have
+///   the default number, which the other state machines never use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StepNumber(u32);
 

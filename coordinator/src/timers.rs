@@ -1,4 +1,8 @@
-//! How long a request waits: the settings, and the time that its messages travel (docs/reference/timing.md).
+//! How long a request waits for a node before it tries something else (docs/reference/timing.md).
+//!
+//! Each such timeout, called a *patience*, is a setting plus an allowance for distance. The allowance is a multiple of
+//! the request's *reach*: the round-trip time to the farthest replica that the request needs. Within a data centre the
+//! reach counts as zero, so the settings apply unchanged.
 
 use std::time::Duration;
 
@@ -10,11 +14,13 @@ use crate::quorum::Decision;
 
 /// Assumed minimum time that a client waits before it gives up without closing its connection.
 pub const CLIENT_PATIENCE_MIN: Duration = Duration::from_secs(2);
-/// The round trips of a request that has several steps, or that needs a new connection. The longest is a forwarded one on a
-/// register: its own way, two ballots, a consultation and the write. One is to spare.
+/// The most round trips that a request needs if it has several steps or opens a new connection.
+///
+/// The longest request is a forwarded one on a register. It needs one round trip to the leader, two for ballots, one to
+/// consult the replicas and one for the write. The sixth is a margin.
 pub(crate) const STEPS_MAX: u32 = 6;
 
-/// The timers of one request.
+/// The timeouts of one request.
 #[derive(Clone, Debug)]
 pub(crate) struct Timers {
     pub(crate) options: CoordinatorOptions,
@@ -27,18 +33,22 @@ impl Timers {
         Self { options: options.clone(), reach }
     }
 
-    /// The timers if the request also needs a node at this distance.
+    /// Returns the timers for a request that also needs a node at this distance.
     pub(crate) fn reaching(&self, distance: Duration) -> Self {
         Self::new(&self.options, self.reach.max(distance))
     }
 
-    /// No distance makes this longer than a client waits: a write must not begin after its client has gone on.
+    /// Returns how long a forwarded write waits for one replica before another is asked too.
     pub(crate) fn forward_patience(&self) -> Duration {
-        let set = ms(self.options.forward_patience_ms);
-        (set + STEPS_MAX * self.reach).min(CLIENT_PATIENCE_MIN.max(set))
+        let configured = ms(self.options.forward_patience_ms);
+        let with_distance = configured + STEPS_MAX * self.reach;
+
+        // A write must not begin after its client has given up, so distance never extends this beyond a client's wait.
+        let limit = CLIENT_PATIENCE_MIN.max(configured);
+        with_distance.min(limit)
     }
 
-    /// Returns how often a request compares a late leader or judge with the other replicas.
+    /// Returns how often a request compares a late leader or evaluator with the other replicas.
     pub(crate) fn comparison_interval(&self) -> Duration {
         ms(self.options.forward_patience_ms) / 8
     }
@@ -48,41 +58,67 @@ impl Timers {
         ms(self.options.forward_patience_ms) / 8 + self.reach
     }
 
-    /// Returns the pause before replicas are asked again that have refused because they were too slow.
+    /// Returns the pause before a request retries replicas that have refused it because they were too slow.
     pub(crate) fn retry_pause(&self) -> Duration {
         ms(self.options.forward_patience_ms) / 4
     }
 
-    /// Returns how long to wait for a replica with this p95. The minimum is a time slice of a busy machine. If a thread
-    /// had to wait for the CPU, here or on the replica, the reply is late by that much although the replica is not slow.
+    /// Returns how long a read waits for a replica before it asks one more. `read_p95` is the 95th percentile of the
+    /// read latency, if that is known.
     pub(crate) fn patience(&self, read_p95: Option<Duration>) -> Duration {
+        // One time slice of a busy machine. If a thread has to wait for the CPU, here or on the replica, the reply is
+        // late by that much although the replica is not slow.
         const FLOOR: Duration = Duration::from_millis(3);
-        read_p95.map_or(self.hedge_after(), |p95| p95.max(FLOOR).min(self.hedge_after()))
+
+        let ceiling = self.hedge_after();
+        match read_p95 {
+            Some(p95) => p95.max(FLOOR).min(ceiling),
+            None => ceiling,
+        }
     }
 
+    /// Returns the longest time that a read waits for a replica before it asks one more.
     pub(crate) fn hedge_after(&self) -> Duration {
         ms(self.options.hedge_after_ms) + 2 * self.reach
     }
 
-    /// The measured failover delay (C20). `None` if the request leaves the data centre, or if the nodes are too slow for it to
-    /// shorten the wait.
+    /// Returns how long a node may stay silent, while others respond, before the request abandons it (C20). The delay
+    /// comes from measured response times. `None` if it does not apply to this request.
     pub(crate) fn failover_delay(&self, view: &View) -> Option<Duration> {
-        view.failover_delay().filter(|delay| self.reach.is_zero() && *delay < self.forward_patience())
+        let delay = view.failover_delay()?;
+
+        // The request leaves the data centre.
+        if !self.reach.is_zero() {
+            return None;
+        }
+
+        // The nodes are so slow that the delay would not shorten the wait.
+        if delay >= self.forward_patience() {
+            return None;
+        }
+
+        Some(delay)
     }
 
-    /// Returns how long one step of a replica may take before the request looks for a way around it.
+    /// Returns how long one step of a replica may take before the request looks for a way around that replica.
     pub(crate) fn late_after(&self, view: &View) -> Duration {
-        self.failover_delay(view).unwrap_or(Duration::MAX).min(self.hedge_after())
+        match self.failover_delay(view) {
+            Some(delay) => delay.min(self.hedge_after()),
+            None => self.hedge_after(),
+        }
     }
 
+    /// Returns how long a listing waits for a page from one replica before other replicas are asked too.
     pub(crate) fn page_patience(&self) -> Duration {
         ms(self.options.page_patience_ms) + STEPS_MAX * self.reach
     }
 
+    /// Returns how long a read waits for a replica that is believed to be down.
     pub(crate) fn down_patience(&self) -> Duration {
         ms(self.options.down_patience_ms) + self.reach
     }
 
+    /// Returns how long outstanding replies and repairs may take after the client has its answer.
     pub(crate) fn background(&self) -> Duration {
         ms(self.options.background_ms)
     }
@@ -93,25 +129,37 @@ fn ms(ms: u32) -> Duration {
 }
 
 impl Plan {
-    /// The shortest distance within which replicas that are up can meet the quorum. So a request that stays in its region
-    /// passes over a hung replica as quickly as in a cluster without regions.
+    /// Returns the shortest distance within which the replicas that are up can meet the quorum.
+    ///
+    /// Replicas beyond that distance do not extend the timeouts. So a request that stays in its region bypasses a hung
+    /// replica as quickly as in a cluster without regions.
     pub(crate) fn reach(&self) -> Duration {
-        let (view, farthest) = (&self.scope.view, self.farthest());
+        let farthest = self.farthest();
         if farthest.is_zero() {
             return farthest;
         }
-        let suffices = |reach: &Duration| {
-            let mut votes = self.quorum.clone();
-            let up = self.write_set().filter(|replica| replica.liveness == Liveness::Up);
-            up.filter(|replica| view.distance(replica.node) <= *reach).for_each(|replica| votes.ack(replica.node));
-            votes.decision() == Decision::Satisfied
-        };
-        self.write_set().map(|replica| view.distance(replica.node)).filter(suffices).min().unwrap_or(farthest)
+
+        let distances = self.write_set().map(|replica| self.scope.view.distance(replica.node));
+        let sufficient = distances.filter(|&distance| self.has_quorum_within(distance));
+        sufficient.min().unwrap_or(farthest)
     }
 
-    /// The distance of the farthest replica.
+    /// Whether the replicas that are up and no farther than `distance` can meet the quorum.
+    fn has_quorum_within(&self, distance: Duration) -> bool {
+        let mut quorum = self.quorum.clone();
+        for replica in self.write_set() {
+            if replica.liveness == Liveness::Up && self.scope.view.distance(replica.node) <= distance {
+                quorum.ack(replica.node);
+            }
+        }
+
+        quorum.decision() == Decision::Satisfied
+    }
+
+    /// Returns the distance of the farthest replica.
     pub(crate) fn farthest(&self) -> Duration {
-        self.write_set().map(|replica| self.scope.view.distance(replica.node)).max().unwrap_or_default()
+        let distances = self.write_set().map(|replica| self.scope.view.distance(replica.node));
+        distances.max().unwrap_or_default()
     }
 }
 

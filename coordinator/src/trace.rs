@@ -1,7 +1,8 @@
-//! The trace of a client's request through the nodes.
+//! The trace of a client's request, which follows the request from node to node.
 //!
-//! It holds a trace of W3C Trace Context and the id of the request. The state machines do not use it. The driver sends
-//! it to the other nodes with each operation, so that the logs of all nodes can be searched for one request.
+//! A trace consists of the client's `traceparent` header (W3C Trace Context) and the request's id. The state machines do
+//! not use it. The server sends it to the other nodes with each operation, so that the logs of all nodes can be searched
+//! for one request.
 
 use std::fmt;
 
@@ -9,14 +10,14 @@ use bytes::Bytes;
 
 use crate::wire::{WireError, put_bytes, take_bytes, take_u8, take_u64};
 
-/// A trace, and the id of the request in it.
+/// The fields of a `traceparent` header, and the id of the request that carried it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trace {
     /// The id of the whole trace. Not 0.
     pub trace_id: u128,
     /// The id of the caller's span. Not 0.
     pub parent_id: u64,
-    /// The flags as the caller sent them. Bit 0: the caller records this trace.
+    /// The flags as the caller sent them. Bit 0 is set if the caller records this trace.
     pub flags: u8,
     /// The id in `X-Request-Id`: 1 to 128 bytes of visible ASCII.
     pub request_id: Box<str>,
@@ -29,7 +30,8 @@ impl Trace {
     /// Returns true if the text is a valid request id: visible ASCII within the maximum length. Other text could forge
     /// log lines.
     pub fn is_request_id(text: &str) -> bool {
-        (1..=Self::REQUEST_ID_BYTES_MAX).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_graphic())
+        let has_valid_length = (1..=Self::REQUEST_ID_BYTES_MAX).contains(&text.len());
+        has_valid_length && text.bytes().all(|byte| byte.is_ascii_graphic())
     }
 
     /// Appends the encoded trace to `out`.
@@ -43,16 +45,18 @@ impl Trace {
     /// Takes one trace off the front of `input`. After an error the rest of `input` is meaningless.
     pub fn decode(input: &mut Bytes) -> Result<Self, WireError> {
         let low = u128::from(take_u64(input)?);
-        let trace_id = low | u128::from(take_u64(input)?) << 64;
-        let (parent_id, flags) = (take_u64(input)?, take_u8(input)?);
-        let name = take_bytes(input, "request id", Self::REQUEST_ID_BYTES_MAX)?;
-        let name = std::str::from_utf8(&name).ok().filter(|name| Self::is_request_id(name));
-        match name {
-            Some(name) if trace_id != 0 && parent_id != 0 => {
-                Ok(Self { trace_id, parent_id, flags, request_id: name.into() })
-            }
-            _ => Err(WireError::Value("trace")),
+        let high = u128::from(take_u64(input)?);
+        let trace_id = low | (high << 64);
+        let parent_id = take_u64(input)?;
+        let flags = take_u8(input)?;
+        let request_id = take_bytes(input, "request id", Self::REQUEST_ID_BYTES_MAX)?;
+
+        let request_id = std::str::from_utf8(&request_id).map_err(|_| WireError::Value("trace"))?;
+        if trace_id == 0 || parent_id == 0 || !Self::is_request_id(request_id) {
+            return Err(WireError::Value("trace"));
         }
+
+        Ok(Self { trace_id, parent_id, flags, request_id: request_id.into() })
     }
 }
 

@@ -1,11 +1,13 @@
 //! Limits on the traffic of one bucket or one access token, so that its clients leave room for others.
+//!
+//! This file defines the limits and parses changes to them. The server enforces them.
 
 use std::num::NonZeroU64;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// How much traffic a node takes. Each node counts for itself. `None` stands for no limit.
+/// How much traffic a node accepts. Each node counts separately. `None` stands for no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TrafficLimits {
@@ -32,14 +34,10 @@ impl TrafficLimits {
             Value::Object(fields) => fields,
             _ => return Err(Self::ALLOWED),
         };
+
         let mut limits = self;
         for (name, value) in fields {
-            let number = match value.as_str() {
-                Some(size) if name.contains("bytes") => rondo_text::size(size),
-                _ => integer(value),
-            };
-            let limit =
-                if value.is_null() { None } else { Some(number.and_then(NonZeroU64::new).ok_or(Self::ALLOWED)?) };
+            let limit = Self::parse_limit(name, value)?;
             match name.as_str() {
                 "requests_per_second" => limits.requests_per_second = limit,
                 "bytes_per_second" => limits.bytes_per_second = limit,
@@ -47,7 +45,24 @@ impl TrafficLimits {
                 _ => return Err(Self::ALLOWED),
             }
         }
+
         Ok(limits)
+    }
+
+    /// Parses the value of one field. Null removes the limit.
+    fn parse_limit(name: &str, value: &Value) -> Result<Option<NonZeroU64>, &'static str> {
+        if value.is_null() {
+            return Ok(None);
+        }
+
+        // A limit on bytes can also be a size with a unit, such as "10MB".
+        let number = match value.as_str() {
+            Some(size) if name.contains("bytes") => rondo_text::size(size),
+            _ => integer(value),
+        };
+
+        let limit = number.and_then(NonZeroU64::new).ok_or(Self::ALLOWED)?;
+        Ok(Some(limit))
     }
 
     /// Whether there is any limit.
@@ -56,14 +71,22 @@ impl TrafficLimits {
     }
 }
 
-/// Reads a whole number. It accepts 3.0 as 3, because JSON does not distinguish them and some clients write 3.0.
-/// Templates and forms write "3".
+/// Reads a whole number in any of the forms in which clients write it.
 pub(crate) fn integer(value: &Value) -> Option<u64> {
+    // Templates and forms write "3".
     if let Some(text) = value.as_str() {
         return rondo_text::whole(text);
     }
-    let is_whole = |n: &f64| n.fract() == 0.0 && (0.0..=f64::from(u32::MAX)).contains(n);
-    value.as_u64().or_else(|| value.as_f64().filter(is_whole).map(|n| n as u64))
+
+    if let Some(number) = value.as_u64() {
+        return Some(number);
+    }
+
+    // Some clients write 3.0, which JSON does not distinguish from 3.
+    let number = value.as_f64()?;
+    let is_whole = number.fract() == 0.0;
+    let is_in_range = (0.0..=f64::from(u32::MAX)).contains(&number);
+    if is_whole && is_in_range { Some(number as u64) } else { None }
 }
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
-//! Whether reads show a write that only some of its replicas have.
+//! Decides whether reads already show a write that only some of its replicas have.
+//!
+//! A watch learns of a write from each replica separately. It uses this to time its event, so that a client that reads
+//! the key in response to the event finds the write. A read can miss a write exactly if the replicas that lack the write
+//! make up a read quorum by themselves.
 
 use rondo_ring::{Liveness, NodeId, ReplicationFactor, View};
 use rondo_storage::Key;
@@ -8,60 +12,73 @@ use crate::consistency_level::{ConsistencyLevel, LevelUse};
 use crate::quorum::Quorum;
 use crate::sites::site;
 
-/// Whether a read with the bucket's own R shows a write, whichever node coordinates it. In a cluster with regions, these
-/// are the nodes of this node's region.
+/// Whether a read with the bucket's default R shows a write, whichever node coordinates the read. In a cluster with
+/// regions, only coordinators in this node's region are considered. The variants are ordered from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Visibility {
-    /// A read can miss it.
+    /// A read can miss the write.
     Partial,
-    /// A read can miss it, but only replicas that are not up lack it.
+    /// A read can miss the write, but every replica that is up has it.
     AmongThoseUp,
-    /// The replicas that lack it cannot answer a read by themselves.
+    /// Every read shows the write, because the replicas that lack it are not a read quorum.
     Everywhere,
 }
 
 impl Visibility {
-    /// The visibility of a write that the `holders` have. While the partition moves, it is the lower one of its old and its
-    /// new replicas, because reads change from these to those. If the bucket keeps its changes, a write that one lost disk could
-    /// take back stays partial.
+    /// Returns the visibility of a write that the replicas in `holders` have.
     pub fn of(view: &View, bucket: &Bucket, key: &Key, holders: &[NodeId]) -> Self {
-        let placement = view.placement(key.token(), view.replication(key.bucket(), bucket.first_n()));
-        let r = match bucket.r {
-            _ if bucket.is_linearizable() => ConsistencyLevel::Quorum,
-            r if placement.n == bucket.n.into() => r,
-            r => r.for_any_n(bucket.n),
-        };
-        let (read_n, other_n) = placement.n.in_phase(placement.phase);
-        let settled = || {
-            let (topology, level) = (view.topology(), (LevelUse::Read, bucket.follower_quorum()));
-            Quorum::of(topology, &placement, level, site(topology, view.this()))
-        };
-        if bucket.keep_changes.is_some() && !settled().is_met_by(|replica| holders.contains(&replica)) {
-            return Self::Partial;
+        let replication = view.replication(key.bucket(), bucket.first_n());
+        let placement = view.placement(key.token(), replication);
+
+        // A change feed must not report a write that the loss of one disk could undo.
+        if bucket.keep_changes.is_some() {
+            let topology = view.topology();
+            let level = (LevelUse::Read, bucket.follower_quorum());
+            let quorum = Quorum::of(topology, &placement, level, site(topology, view.this()));
+            if !quorum.is_met_by(|replica| holders.contains(&replica)) {
+                return Self::Partial;
+            }
         }
-        let among = |n, replicas| Self::among(view, (n, r), replicas, holders);
-        among(read_n, placement.read_set()).min(among(other_n, placement.other_set().unwrap_or_default()))
+
+        let is_resizing = placement.n != bucket.n.into();
+        let r = if bucket.is_linearizable() {
+            ConsistencyLevel::Quorum
+        } else if is_resizing {
+            bucket.r.for_any_n(bucket.n)
+        } else {
+            bucket.r
+        };
+
+        // While the partition moves, reads switch from its old replicas to its new ones, so the worse set decides.
+        let (read_n, other_n) = placement.n.in_phase(placement.phase);
+        let in_read_set = Self::among(view, placement.read_set(), read_n, r, holders);
+        let in_other_set = Self::among(view, placement.other_set().unwrap_or_default(), other_n, r, holders);
+        in_read_set.min(in_other_set)
     }
 
-    fn among(
-        view: &View,
-        (n, r): (ReplicationFactor, ConsistencyLevel),
-        replicas: &[NodeId],
-        holders: &[NodeId],
-    ) -> Self {
+    /// Returns the visibility for reads that go to one set of replicas.
+    fn among(view: &View, replicas: &[NodeId], n: ReplicationFactor, r: ConsistencyLevel, holders: &[NodeId]) -> Self {
         let site_of = |node| site(view.topology(), node);
-        let votes_at = |reader| Quorum::new(n, r, replicas, site_of, site_of(reader));
-        let own = view.region(view.this()).map(|_| votes_at(view.this()));
-        let lacks = |replica| !holders.contains(&replica) && own.as_ref().is_none_or(|votes| votes.counts(replica));
-        let lacking = || replicas.iter().copied().filter(|&replica| lacks(replica));
-        let can_miss = match &own {
-            Some(votes) => votes.is_met_by(lacks),
-            // If these are a majority of N, they are also one in some zone. So zones without replicas need no check.
-            None => lacking().any(|reader| votes_at(reader).is_met_by(lacks)),
+        let quorum_at = |coordinator| Quorum::new(n, r, replicas, site_of, site_of(coordinator));
+
+        // With regions, only reads from this node's region matter, and so only the replicas whose votes they count.
+        let has_regions = view.region(view.this()).is_some();
+        let regional_quorum = if has_regions { Some(quorum_at(view.this())) } else { None };
+        let is_counted = |replica| regional_quorum.as_ref().is_none_or(|quorum| quorum.counts(replica));
+
+        let lacks_write = |replica| !holders.contains(&replica) && is_counted(replica);
+        let stale_replicas = || replicas.iter().copied().filter(|&replica| lacks_write(replica));
+
+        let can_miss = match &regional_quorum {
+            Some(quorum) => quorum.is_met_by(lacks_write),
+            // With `local-quorum`, the quorum depends on the coordinator's zone. A zone without replicas uses a majority
+            // of N. It needs no check: if the stale replicas are a majority of N, they are also one in some zone.
+            None => stale_replicas().any(|coordinator| quorum_at(coordinator).is_met_by(lacks_write)),
         };
+
         if !can_miss {
             Self::Everywhere
-        } else if lacking().all(|replica| view.liveness(replica) != Liveness::Up) {
+        } else if stale_replicas().all(|replica| view.liveness(replica) != Liveness::Up) {
             Self::AmongThoseUp
         } else {
             Self::Partial

@@ -1,4 +1,4 @@
-//! The sorted results of many trials.
+//! The distribution of one measurement, such as a latency, over all trials of the staleness model.
 
 /// Results in ascending order, for quantiles and shares. Never empty.
 #[derive(Clone, Debug)]
@@ -17,12 +17,14 @@ impl Sorted {
     /// Returns the least result that is not exceeded by the given share (0 to 1) of all results.
     pub fn quantile(&self, share: f64) -> f64 {
         let rank = (share * self.0.len() as f64).ceil() as usize;
-        self.0[rank.clamp(1, self.0.len()) - 1]
+        let index = rank.clamp(1, self.0.len()) - 1;
+        self.0[index]
     }
 
     /// Returns the share of results that are at most `limit`.
     pub fn share_up_to(&self, limit: f64) -> f64 {
-        self.0.partition_point(|&outcome| outcome <= limit) as f64 / self.0.len() as f64
+        let count = self.0.partition_point(|&outcome| outcome <= limit);
+        count as f64 / self.0.len() as f64
     }
 }
 
