@@ -39,7 +39,7 @@ fn crates_depend_on_each_other_as_drawn() {
 fn the_coordinators_machines_stand_above_its_messages_and_plans() {
     // The names with capitals are taken from `lib.rs`, and so is the first one, a helper of tests.
     let order = "at_highest_version Now StepNumber options wire trace consistency_level traffic_limits conversion \
-                 bucket sites quorum owners answer evaluators message fitness plan timers pace forwarder list \
+                 bucket sites quorum replicas answer evaluators message fitness plan timers pace forwarder list \
                  register Action Actions Event get put";
     is_layered("coordinator/src/", order);
 }
