@@ -1,11 +1,18 @@
-//! The answering side of an exchange. It keeps no state between two questions.
+//! Serves the [`Question`]s that another node sends for a repair, a partition transfer or the agreement before reaping.
+//!
+//! The server calls [`reply_installed`] for each question. Most are answered directly from the store. If the work
+//! involves waiting, such as for a durable write, the returned [`Reply`] tells the server what to do. No state is kept
+//! between two questions.
+//!
+//! A node must never appear to lack a row that it has merely lost or cannot read, because the other node could conclude
+//! that the row was deleted (A10). So it refuses after a read error, and reports when a partition may be incomplete.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId, PartitionId};
 use rondo_storage::store::{PartitionSyncStatus, RowPart, StableContext, StoreError};
-use rondo_storage::versions::Object;
+use rondo_storage::versions::{ActorId, Object};
 
-use crate::compare::{Pair, Roots, digests};
+use crate::compare::{Configuration, Pair, Roots, digests};
 use crate::listing::{self, Listing};
 use crate::question::{
     Answer, DIGESTS_MAX, Group, LARGE_PAGE, Question, ROWS_MAX, SPANS_MAX, Span, VALUES_BYTES_MAX, ValueRequest, packed,
@@ -17,126 +24,136 @@ use crate::transfer::pass;
 pub enum Reply {
     /// Send this answer.
     Answer(Answer),
-    /// Merge these rows durably, then answer with [`Answer::Merged`], or with [`Answer::Refused`] if that fails. See also
-    /// [`Answer::Changed`].
+    /// Merge these rows durably, then answer with [`Answer::Merged`], or with [`Answer::Refused`] if that fails. See
+    /// also [`Answer::Changed`].
     Merge(Vec<(Bytes, Bytes)>),
     /// Start an exchange with the asking node soon, and answer with [`Answer::Starting`].
     StartExchange,
     /// Read the store's counters, wait until all earlier writes are done, and answer with
     /// [`standing`](crate::stability::standing) for these partitions.
     Standing(Vec<PartitionId>),
-    /// Run a [`Round::complete`](crate::Round::complete) with this node. Answer with [`Answer::Merged`] if it succeeds and
-    /// the other node's data is complete, or else with [`Answer::Refused`].
+    /// Run a [`Round::complete`](crate::Round::complete) with this node. Answer with [`Answer::Merged`] if it succeeds
+    /// and the other node's data is complete, or else with [`Answer::Refused`].
     CompleteRound(NodeId, Vec<PartitionId>),
-    /// Join these stable contexts, then answer with [`Answer::Merged`], or with [`Answer::Refused`] if that fails. Read the
-    /// [`stable_moment`](rondo_storage::store::Stability::moment), then check that [`Pair::replication`] is still this.
+    /// Join these stable contexts, then answer with [`Answer::Merged`], or with [`Answer::Refused`] if that fails.
+    /// Before joining, read the store's [`moment`](rondo_storage::store::Stability::moment), and then check that
+    /// [`Pair::replication`] still equals the given number.
     JoinStable(Vec<(PartitionId, StableContext)>, u64),
 }
 
-/// Answers a question of the other node in the pair. Reads from the disk. Refuses to hand over a partition: only
-/// [`reply_installed`] can tell whether it may.
+/// Answers a question from the other node in the pair. Reads from the disk. It does not hand over partitions, because
+/// only [`reply_installed`] can tell whether that is safe yet.
 pub fn reply(pair: &Pair<'_>, question: Question) -> Reply {
     reply_installed(pair, Epoch(0), question)
 }
 
-/// Like [`reply`], for a node that has installed the topology `installed`: its store refuses operations that were
-/// planned with older ones, and all that it accepted before are done. The view can be ahead of this.
+/// Like [`reply`], for a node that has installed the topology `installed`. This means that its store refuses operations
+/// that were planned with older topologies, and has finished all those that it accepted before. The pair's view can be
+/// newer than `installed`.
 pub fn reply_installed(pair: &Pair<'_>, installed: Epoch, question: Question) -> Reply {
-    let count = pair.view.partitions().get();
+    let partition_count = pair.view.partitions().get();
+    if question.partitions().iter().any(|partition| partition.0 >= partition_count) {
+        return Reply::Answer(Answer::Refused);
+    }
+
+    // Until this node has installed the topology of a transfer, it can accept writes that the receiver would miss (A8).
+    if required_epoch(&question).is_some_and(|required| installed < required) {
+        return Reply::Answer(Answer::NotInstalled);
+    }
+
     let answer = match question {
-        question if question.partitions().iter().any(|partition| partition.0 >= count) => Answer::Refused,
-        Question::Leaves { since, .. }
-        | Question::Rows { since, .. }
-        | Question::ManyRows { since, .. }
-        | Question::Rounds { since, .. }
-            if installed < since =>
-        {
-            Answer::NotInstalled
-        }
-        Question::Rounds { partition, .. }
-            if pair.store.recovery().sync_status(partition) != PartitionSyncStatus::Complete =>
-        {
-            Answer::Recovering
-        }
-        Question::Rounds { partition, .. } => Answer::Rounds(pair.store.registers().promises(partition)),
+        // Anti-entropy rounds.
+        Question::StartExchange => return Reply::StartExchange,
+        Question::Compare { hash, .. } => compare_roots(pair, hash),
+        Question::Digests(groups) => all_digests(pair, &groups),
+        Question::Versions { spans, after, upto } => versions(pair, &spans, after.as_ref(), upto.as_ref()),
+        Question::Values(wanted) => values(pair, &wanted),
+        Question::Merge(rows) => return merge_shared_rows(pair, rows),
+
+        // Partition transfers.
+        Question::Rounds { partition, .. } => promised_rounds(pair, partition),
         Question::Leaves { partition, .. } => leaves(pair, partition),
         Question::Rows { spans, after, .. } => rows(pair, &spans, after, 1),
         Question::ManyRows { spans, after, .. } => rows(pair, &spans, after, LARGE_PAGE),
         Question::Offer(offered) => lacking(pair, &offered),
-        Question::Keep(rows) if rows.iter().all(|(row, _)| pair.takes_row(row)) => return Reply::Merge(rows),
-        Question::Keep(_) => Answer::Refused,
-        Question::Compare { hash, .. } => {
-            let roots = Roots::of(pair.store, &pair.partitions());
-            if roots.hash() == hash { Answer::Same } else { roots.to_answer() }
-        }
-        Question::Digests(groups) => all_digests(pair, &groups),
-        Question::Versions { spans, after, upto } => versions(pair, &spans, after.as_ref(), upto.as_ref()),
-        Question::Values(wanted) => values(pair, &wanted),
-        Question::Merge(mut rows) => {
-            rows.retain(|(row, _)| pair.shares_row(row));
-            return Reply::Merge(rows);
-        }
-        Question::StartExchange => return Reply::StartExchange,
+        Question::Keep(rows) => return keep_rows(pair, rows),
+
+        // The agreement on stable contexts.
         Question::Standing(partitions) => return Reply::Standing(partitions),
-        Question::Seal(counters) => {
-            let sealed =
-                counters.into_iter().try_for_each(|(partition, upto)| pair.store.registers().seal(partition, upto));
-            sealed.map_or(Answer::Refused, |()| Answer::Merged)
-        }
+        Question::Seal(counters) => seal_registers(pair, counters),
         Question::CompleteRound { peer, partitions } => return Reply::CompleteRound(peer, partitions),
-        Question::StableContexts { partitions, replication } => {
-            let contexts: Vec<_> = partitions.iter().map(|partition| stable_context(pair, *partition)).collect();
-            // The other node must know which buckets this one owns. It must not go on without the contexts either.
-            let is_usable = replication == pair.replication || contexts.iter().all(|context| context.seen.is_empty());
-            if is_usable { Answer::StableContexts(contexts) } else { Answer::NotInstalled }
+        Question::StableContexts { partitions, replication } => stable_contexts(pair, &partitions, replication),
+        Question::JoinStable { contexts, configuration, instance } => {
+            return join_stable(pair, contexts, configuration, instance);
         }
-        Question::JoinStable { contexts, configuration, instance } if configuration == pair.configuration() => {
-            let (instances, _) = pair.store.stability().counters_used();
-            let can_join = |(partition, _): &(PartitionId, _)| {
-                pair.store.recovery().sync_status(*partition) == PartitionSyncStatus::Complete && pair.owns(*partition)
-            };
-            if instances[0] == instance && contexts.iter().all(can_join) {
-                return Reply::JoinStable(contexts, configuration.1);
-            }
-            Answer::Refused
-        }
-        Question::JoinStable { .. } => Answer::Refused,
     };
+
     Reply::Answer(answer)
 }
 
-/// What this node has seen of a partition, or nothing if it may lack some of it.
-fn stable_context(pair: &Pair<'_>, partition: PartitionId) -> StableContext {
-    let context = pair.store.stability().context(partition);
-    let is_whole =
-        pair.owns(partition) && pair.store.recovery().sync_status(partition) == PartitionSyncStatus::Complete;
-    if is_whole { (*context).clone() } else { StableContext::default() }
+/// The topology that this node must have installed before it may answer, if the question names one.
+fn required_epoch(question: &Question) -> Option<Epoch> {
+    match question {
+        Question::Leaves { since, .. }
+        | Question::Rows { since, .. }
+        | Question::ManyRows { since, .. }
+        | Question::Rounds { since, .. } => Some(*since),
+        _ => None,
+    }
+}
+
+/// Whether this node still has every write that it has acknowledged in the partition.
+fn is_complete(pair: &Pair<'_>, partition: PartitionId) -> bool {
+    pair.store.recovery().sync_status(partition) == PartitionSyncStatus::Complete
+}
+
+fn compare_roots(pair: &Pair<'_>, their_hash: u64) -> Answer {
+    let roots = Roots::of(pair.store, &pair.partitions());
+    if roots.hash() == their_hash { Answer::Same } else { roots.to_answer() }
 }
 
 fn all_digests(pair: &Pair<'_>, groups: &[Group]) -> Answer {
-    let count =
-        |group: &Group| group.nodes.len().saturating_mul(1_usize.checked_shl(group.below.into()).unwrap_or(usize::MAX));
-    if groups.iter().map(count).fold(0, usize::saturating_add) > DIGESTS_MAX || groups.len() > DIGESTS_MAX {
+    let requested = groups.iter().map(digest_count).fold(0, usize::saturating_add);
+    if requested > DIGESTS_MAX || groups.len() > DIGESTS_MAX {
         return Answer::Refused;
     }
-    // Check trust after the digests were computed, so that digests of data that was lost before are not sent.
-    let is_whole = |group: &Group| pair.store.recovery().sync_status(group.partition) == PartitionSyncStatus::Complete;
-    let of = |group: &Group| {
-        pair.shares(group.partition).then(|| digests(pair.store, group)).flatten().filter(|_| is_whole(group))
-    };
-    Answer::Digests(groups.iter().map(|group| of(group).map(|digests| packed(&digests))).collect())
+
+    Answer::Digests(groups.iter().map(|group| packed_digests(pair, group)).collect())
+}
+
+/// The number of digests that a group asks for. It saturates, because the group comes from the network.
+fn digest_count(group: &Group) -> usize {
+    let per_node = 1_usize.checked_shl(group.below.into()).unwrap_or(usize::MAX);
+    group.nodes.len().saturating_mul(per_node)
+}
+
+/// The encoded digests of a group, or `None` if its partition cannot be compared.
+fn packed_digests(pair: &Pair<'_>, group: &Group) -> Option<Bytes> {
+    if !pair.shares(group.partition) {
+        return None;
+    }
+    let digests = digests(pair.store, group)?;
+
+    // Check this last, so that data lost while the digests were computed is taken into account.
+    if !is_complete(pair, group.partition) {
+        return None;
+    }
+
+    Some(packed(&digests))
 }
 
 fn versions(pair: &Pair<'_>, spans: &[Span], after: Option<&Bytes>, upto: Option<&Bytes>) -> Answer {
     if spans.len() > SPANS_MAX || !spans.iter().all(|span| pair.shares(span.partition)) {
         return Answer::Refused;
     }
+
     match listing::list(pair, spans, after, upto) {
         Ok(Listing { rows, upto, sync_status }) => Answer::Versions { rows, upto, sync_status },
         Err(_) => Answer::Refused,
     }
 }
 
+/// The requested objects that contain something which the asking node lacks, as many as fit in a page.
 fn values(pair: &Pair<'_>, wanted: &[ValueRequest]) -> Answer {
     if wanted.is_empty() || wanted.len() > ROWS_MAX {
         return Answer::Refused;
@@ -144,15 +161,19 @@ fn values(pair: &Pair<'_>, wanted: &[ValueRequest]) -> Answer {
 
     pair.store.prefetch(wanted.iter().map(|request| &request.row), RowPart::Whole);
 
-    let (mut rows, mut bytes, mut examined) = (Vec::new(), 0, 0);
+    let mut rows = Vec::new();
+    let mut bytes = 0;
+    let mut examined = 0;
     for ValueRequest { row, summary } in wanted {
         if bytes >= VALUES_BYTES_MAX {
             break;
         }
+
         examined += 1;
         if !pair.shares_row(row) {
             continue;
         }
+
         match pair.store.row(row) {
             Ok(Some(envelope)) if adds_to(&envelope, summary) => {
                 bytes += row.len() + envelope.len();
@@ -163,57 +184,160 @@ fn values(pair: &Pair<'_>, wanted: &[ValueRequest]) -> Answer {
             Err(_) => return Answer::Refused,
         }
     }
+
     Answer::Values { rows, examined }
 }
 
-/// The leaves of a partition that changes hands. The asking node may own it no longer.
+fn merge_shared_rows(pair: &Pair<'_>, mut rows: Vec<(Bytes, Bytes)>) -> Reply {
+    rows.retain(|(row, _)| pair.shares_row(row));
+    Reply::Merge(rows)
+}
+
+/// The consensus rounds that this node has promised for the registers of a partition.
+fn promised_rounds(pair: &Pair<'_>, partition: PartitionId) -> Answer {
+    if !is_complete(pair, partition) {
+        return Answer::Recovering;
+    }
+
+    Answer::Rounds(pair.store.registers().promises(partition))
+}
+
+/// The leaves of a partition that is being transferred. The asking node may no longer be a replica of it.
 fn leaves(pair: &Pair<'_>, partition: PartitionId) -> Answer {
     if !pair.is_in_table(pair.view.this(), partition) {
         return Answer::Refused;
     }
-    let leaves = pair.store.merkle().leaves(partition);
-    let leaves = leaves.filter(|_| pair.store.recovery().sync_status(partition) == PartitionSyncStatus::Complete);
-    Answer::Digests(vec![leaves.map(|leaves| packed(&leaves))])
+
+    let packed_leaves = match pair.store.merkle().leaves(partition) {
+        Some(leaves) if is_complete(pair, partition) => Some(packed(&leaves)),
+        _ => None,
+    };
+    Answer::Digests(vec![packed_leaves])
 }
 
-/// Rows that the asking node copies from this one.
+/// Rows that the asking node copies from this one, in a page as large as `pages` ordinary ones.
 fn rows(pair: &Pair<'_>, spans: &[Span], after: Option<Bytes>, pages: usize) -> Answer {
     if spans.len() > SPANS_MAX || !spans.iter().all(|span| pair.is_in_table(pair.peer, span.partition)) {
         return Answer::Refused;
     }
-    let page = pass::read(pair.store, spans, after, pages, |row| pair.hands_over_row(row));
+
+    let (page, damaged_rows) = match pass::read(pair.store, spans, after, pages, |row| pair.hands_over_row(row)) {
+        Ok(read) => read,
+        Err(StoreError::Damaged) => return Answer::Recovering,
+        Err(_) => return Answer::Refused,
+    };
+
     // Check this last, so that data lost while the page was read is taken into account.
-    let is_whole = |span: &Span| pair.store.recovery().sync_status(span.partition) == PartitionSyncStatus::Complete;
-    match page {
-        Ok((page, 0)) if spans.iter().all(is_whole) => Answer::Rows(page),
-        Ok(_) | Err(StoreError::Damaged) => Answer::Recovering,
-        Err(_) => Answer::Refused,
+    if damaged_rows > 0 || !spans.iter().all(|span| is_complete(pair, span.partition)) {
+        return Answer::Recovering;
     }
+
+    Answer::Rows(page)
 }
 
-/// The offered rows that contain anything that is missing here. All of them must belong here, unless every replica gets the offer.
+/// Finds the offered rows that contain something which this node lacks.
 fn lacking(pair: &Pair<'_>, offered: &[ValueRequest]) -> Answer {
-    let belongs = |offer: &ValueRequest| pair.takes_row(&offer.row);
-    if offered.len() > ROWS_MAX || !(pair.is_peer_forgotten() || offered.iter().all(belongs)) {
+    if offered.len() > ROWS_MAX {
+        return Answer::Refused;
+    }
+
+    // A former replica removes its rows after offering them to one node, so all of them must belong here. Only a node
+    // that the cluster has forgotten offers its rows to every replica.
+    let belongs_here = |offer: &ValueRequest| pair.takes_row(&offer.row);
+    if !pair.is_peer_forgotten() && !offered.iter().all(belongs_here) {
         return Answer::Refused;
     }
 
     pair.store.prefetch(offered.iter().map(|offer| &offer.row), RowPart::Whole);
 
-    let is_lacking = |offer: &ValueRequest| match pair.store.row(&offer.row) {
+    let mut indexes = Vec::new();
+    for (index, offer) in (0..).zip(offered) {
+        if belongs_here(offer) && is_lacking(pair, offer) {
+            indexes.push(index);
+        }
+    }
+
+    Answer::Lacking(indexes)
+}
+
+fn is_lacking(pair: &Pair<'_>, offer: &ValueRequest) -> bool {
+    match pair.store.row(&offer.row) {
         Ok(Some(held)) => adds_to(&offer.summary, &held),
         // A row that cannot be read is replaced.
         Ok(None) | Err(_) => true,
-    };
-    let indexes =
-        offered.iter().zip(0..).filter(|(offer, _)| belongs(offer) && is_lacking(offer)).map(|(_, index)| index);
-    Answer::Lacking(indexes.collect())
+    }
 }
 
-/// Whether the object contains anything that is missing in `summary`.
-fn adds_to(envelope: &Bytes, summary: &Bytes) -> bool {
-    match (Object::decode(envelope), Object::decode(summary)) {
-        (Ok(here), Ok(there)) => !there.dominates(&here),
+/// Accepts rows that the asking node is about to remove. Either all of them belong here, or the request is refused.
+fn keep_rows(pair: &Pair<'_>, rows: Vec<(Bytes, Bytes)>) -> Reply {
+    if !rows.iter().all(|(row, _)| pair.takes_row(row)) {
+        return Reply::Answer(Answer::Refused);
+    }
+
+    Reply::Merge(rows)
+}
+
+fn seal_registers(pair: &Pair<'_>, counters: Vec<(PartitionId, u64)>) -> Answer {
+    for (partition, upto) in counters {
+        if pair.store.registers().seal(partition, upto).is_err() {
+            return Answer::Refused;
+        }
+    }
+
+    Answer::Merged
+}
+
+fn stable_contexts(pair: &Pair<'_>, partitions: &[PartitionId], their_replication: u64) -> Answer {
+    let contexts: Vec<_> = partitions.iter().map(|partition| stable_context(pair, *partition)).collect();
+
+    // To use a context, the other node must know which buckets this node stores, so both must agree on every bucket's
+    // N. The other node must not continue without the contexts either, so it gets an error rather than empty ones.
+    if their_replication != pair.replication && contexts.iter().any(|context| !context.seen.is_empty()) {
+        return Answer::NotInstalled;
+    }
+
+    Answer::StableContexts(contexts)
+}
+
+/// The stable context of a partition, or an empty one if this node may lack some of the writes that it covers.
+fn stable_context(pair: &Pair<'_>, partition: PartitionId) -> StableContext {
+    let context = pair.store.stability().context(partition);
+    let has_all_writes = pair.owns(partition) && is_complete(pair, partition);
+
+    if has_all_writes { (*context).clone() } else { StableContext::default() }
+}
+
+/// Accepts the contexts that the replicas have agreed on, unless something has changed here since the agreement began.
+fn join_stable(
+    pair: &Pair<'_>,
+    contexts: Vec<(PartitionId, StableContext)>,
+    configuration: Configuration,
+    instance: ActorId,
+) -> Reply {
+    if configuration != pair.configuration() {
+        return Reply::Answer(Answer::Refused);
+    }
+
+    // A node takes a new storage instance whenever it may have lost writes.
+    let (instances, _) = pair.store.stability().counters_used();
+    if instances[0] != instance {
+        return Reply::Answer(Answer::Refused);
+    }
+
+    let has_all_writes = contexts.iter().all(|&(partition, _)| is_complete(pair, partition) && pair.owns(partition));
+    if !has_all_writes {
+        return Reply::Answer(Answer::Refused);
+    }
+
+    let (_, replication) = configuration;
+    Reply::JoinStable(contexts, replication)
+}
+
+/// Whether the encoded object `candidate` contains anything that `existing` lacks. Either may be a summary, and
+/// `existing` is empty if there is no object.
+fn adds_to(candidate: &Bytes, existing: &Bytes) -> bool {
+    match (Object::decode(candidate), Object::decode(existing)) {
+        (Ok(candidate), Ok(existing)) => !existing.dominates(&candidate),
         (Ok(_), Err(_)) => true,
         (Err(_), _) => false,
     }

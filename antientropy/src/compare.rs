@@ -1,4 +1,12 @@
-//! What can be compared with another node, and the digests for the comparison.
+//! Determines which data two nodes have in common, and computes the Merkle digests with which they compare it.
+//!
+//! Rounds and transfers get a [`Pair`] with every step, on the asking and on the answering side. The topology's *table*
+//! lists the replicas of each partition in order, and a bucket is stored on the first N of them. So two nodes can share
+//! a partition without sharing every key in it. While a partition moves, its old and its new replicas both *take
+//! writes*, but reads ask only one of the two sets, the *read set*.
+//!
+//! The store keeps only the leaves of each partition's Merkle tree. The digest of any other tree node, including the
+//! root, is the XOR of the leaves below it.
 
 use rondo_ring::{
     Epoch, FirstN, NodeId, PartitionCount, PartitionId, PartitionSet, Phase, Placement, ReplicationFactor, View,
@@ -19,11 +27,11 @@ pub struct Pair<'a> {
     pub view: &'a View,
     /// The other node.
     pub peer: NodeId,
-    /// Returns the N with which a bucket began.
+    /// Returns the N that a bucket had before any resize. The view knows about the resizes.
     pub n: &'a (dyn Fn(&str) -> FirstN + Send + Sync),
     /// The largest N of any bucket.
     pub n_max: ReplicationFactor,
-    /// A number that changes with the N of any bucket.
+    /// A number that changes whenever the N of any bucket changes.
     pub replication: u64,
 }
 
@@ -38,63 +46,94 @@ impl std::fmt::Debug for Pair<'_> {
 }
 
 impl Pair<'_> {
-    /// The partitions that the two nodes compare: those of which both may own keys. While one of them still copies a
-    /// partition, it is left out, because all of it would differ ([`crate::transfer`]).
+    /// The partitions that the two nodes compare: those of which both may own keys. A partition that one of them is
+    /// still copying is left out, because all of it would differ ([`crate::transfer`]).
     pub fn partitions(&self) -> PartitionSet {
         let count = self.view.partitions();
-        let mut set = PartitionSet::empty(count);
-        let compared = |p: &PartitionId| self.shares(*p) && !self.is_being_copied(*p);
-        (0..count.get()).map(PartitionId).filter(compared).for_each(|p| set.insert(p));
-        set
+        let mut compared = PartitionSet::empty(count);
+
+        for partition in (0..count.get()).map(PartitionId) {
+            if self.shares(partition) && !self.is_being_copied(partition) {
+                compared.insert(partition);
+            }
+        }
+
+        compared
     }
 
-    /// A replica may copy only some buckets. A repair that overtook the copy would make their rows count as changes.
+    /// Whether either node is still copying the partition.
     fn is_being_copied(&self, partition: PartitionId) -> bool {
-        let (placement, pair) = (self.view.placement_of(partition, self.n_max), [self.peer, self.view.this()]);
-        let has_receiver = || self.view.topology().handovers(partition).iter().any(|it| pair.contains(&it.receiver));
-        placement.phase == Phase::Filling
-            && (has_receiver() || !pair.iter().all(|node| placement.read_set().contains(node)))
+        let placement = self.view.placement_of(partition, self.n_max);
+        if placement.phase != Phase::Filling {
+            return false;
+        }
+
+        // A node that is already a replica can be a receiver too, if it gains some buckets. If a repair overtook that
+        // copy, the rows of those buckets would count as changes.
+        let nodes = [self.peer, self.view.this()];
+        if self.view.topology().handovers(partition).iter().any(|handover| nodes.contains(&handover.receiver)) {
+            return true;
+        }
+
+        // A new replica joins the read set only after its copy.
+        !nodes.iter().all(|node| placement.read_set().contains(node))
     }
 
     /// Whether both nodes may own keys of the partition.
     pub fn shares(&self, partition: PartitionId) -> bool {
-        [self.peer, self.view.this()].into_iter().all(|node| self.takes_writes(node, partition, self.n_max))
+        self.takes_writes(self.peer, partition, self.n_max)
+            && self.takes_writes(self.view.this(), partition, self.n_max)
     }
 
-    /// Whether a node is a replica in the table, before or after a move. It may own no keys, because the table is
-    /// widened before a bucket gets a greater N, and narrowed long after it has given that up.
+    /// Whether the table lists a node as a replica, before or after a move. Such a node may own no keys, because the
+    /// table is widened before a bucket's N rises, and narrowed long after it falls.
     pub(crate) fn is_in_table(&self, node: NodeId, partition: PartitionId) -> bool {
         let topology = self.view.topology();
-        let before =
-            if mutant("forgets the replicas of a wider table") { topology.n() } else { topology.current().n() };
-        self.takes_writes(node, partition, before.max(topology.goal().n()).max(topology.n()))
+
+        let mut n_before = topology.current().n();
+        if mutant("forgets the replicas of a wider table") {
+            n_before = topology.n();
+        }
+
+        let n_widest = n_before.max(topology.goal().n()).max(topology.n());
+        self.takes_writes(node, partition, n_widest)
     }
 
     /// Whether a node is a replica for a bucket with this N. False if there is no such partition.
     fn takes_writes(&self, node: NodeId, partition: PartitionId, n: ReplicationFactor) -> bool {
-        partition.0 < self.count().get()
-            && (self.view.placement_of(partition, n).takes_writes(node) || mutant("copies everything"))
+        if !self.has_partition(partition) {
+            return false;
+        }
+        if mutant("copies everything") {
+            return true;
+        }
+
+        self.view.placement_of(partition, n).takes_writes(node)
     }
 
     /// Whether both nodes own the key of this row, by the N of its bucket. False if the row key is not valid.
     pub fn shares_row(&self, row: &[u8]) -> bool {
-        let this = self.view.this();
-        self.placement(row).is_some_and(|replicas| replicas.takes_writes(self.peer) && replicas.takes_writes(this))
-            || mutant("copies everything")
+        if mutant("copies everything") {
+            return true;
+        }
+
+        let Some(replicas) = self.placement(row) else { return false };
+        replicas.takes_writes(self.peer) && replicas.takes_writes(self.view.this())
     }
 
-    /// Whether the other node copies this row from this one in a move: it becomes a replica, or the number of replicas changes.
+    /// Whether the other node copies this row from this node during a move.
     pub(crate) fn hands_over_row(&self, row: &[u8]) -> bool {
-        self.placement(row).is_some_and(|replicas| {
-            let is_needed = replicas.may_fill_old_replicas() || !replicas.read_set().contains(&self.peer);
-            is_needed && replicas.takes_writes(self.peer) && replicas.takes_writes(self.view.this())
-        })
+        let Some(replicas) = self.placement(row) else { return false };
+
+        // A node that is already a replica of the row copies it only if the bucket's number of replicas changes.
+        let is_needed = replicas.may_fill_old_replicas() || !replicas.read_set().contains(&self.peer);
+        is_needed && replicas.takes_writes(self.peer) && replicas.takes_writes(self.view.this())
     }
 
-    /// Whether a dead row stays here for the kept changes of its bucket.
+    /// Whether the row of a deleted or expired object must stay here, because its bucket's change feed still needs it.
     pub(crate) fn keeps_row(&self, row: &[u8], object: &Object) -> bool {
-        Key::from_row(bytes::Bytes::copy_from_slice(row))
-            .is_ok_and(|key| self.store.change_feed().keeps_row(&key, object))
+        let Ok(key) = Key::from_row(bytes::Bytes::copy_from_slice(row)) else { return false };
+        self.store.change_feed().keeps_row(&key, object)
     }
 
     /// The configuration that this node follows.
@@ -104,7 +143,7 @@ impl Pair<'_> {
 
     /// Whether reads of this partition ask this node, at least in the bucket with the largest N.
     pub(crate) fn owns(&self, partition: PartitionId) -> bool {
-        partition.0 < self.count().get()
+        self.has_partition(partition)
             && self.view.placement_of(partition, self.n_max).read_set().contains(&self.view.this())
     }
 
@@ -113,36 +152,45 @@ impl Pair<'_> {
         self.placement(row).is_some_and(|replicas| replicas.read_set().contains(&self.peer))
     }
 
-    /// Whether the cluster has forgotten the other node (G26). It offers its rows to all replicas, also to those after a move.
+    /// Whether the cluster has forgotten the other node: the topology lists it neither as a member nor as a recent
+    /// former member (G26). Such a node offers its rows to all replicas, including the new replicas of a move.
     pub(crate) fn is_peer_forgotten(&self) -> bool {
         self.view.topology().is_stranger(self.peer)
     }
 
-    /// Whether this node takes a row that the other one hands over.
+    /// Whether this node accepts a row that the other node offers.
     pub(crate) fn takes_row(&self, row: &[u8]) -> bool {
         let this = self.view.this();
-        self.placement(row)
-            .is_some_and(|it| it.read_set().contains(&this) || self.is_peer_forgotten() && it.takes_writes(this))
+        let Some(replicas) = self.placement(row) else { return false };
+
+        if replicas.read_set().contains(&this) {
+            return true;
+        }
+
+        self.is_peer_forgotten() && replicas.takes_writes(this)
     }
 
     /// The replicas of this row, by the N of its bucket. `None` if the row key is not valid.
     fn placement(&self, row: &[u8]) -> Option<Placement<'_>> {
         let key = Key::from_row(bytes::Bytes::copy_from_slice(row)).ok()?;
-        Some(self.view.placement(key.token(), self.view.replication(key.bucket(), (self.n)(key.bucket()))))
+        let first_n = (self.n)(key.bucket());
+        let replication = self.view.replication(key.bucket(), first_n);
+
+        Some(self.view.placement(key.token(), replication))
     }
 
-    /// The number of levels below the root of each tree; 0 before the store has begun.
+    /// The number of levels below the root of each tree; 0 until the store has trees.
     pub(crate) fn height(&self) -> u8 {
         self.store.merkle().leaf_count().map_or(0, |count| count.ilog2() as u8)
     }
 
-    fn count(&self) -> PartitionCount {
-        self.view.partitions()
+    fn has_partition(&self, partition: PartitionId) -> bool {
+        partition.0 < self.view.partitions().get()
     }
 }
 
-/// The roots of the partitions that a node can compare with another: those with a complete tree and reads that count.
-/// An untrusted partition is refilled first ([`crate::refill`]).
+/// The Merkle roots of the partitions that a node can compare with another: those whose tree is complete and whose data
+/// is trusted. A partition that may have lost writes is refilled first ([`crate::refill`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Roots {
     pub(crate) partitions: PartitionSet,
@@ -154,21 +202,26 @@ impl Roots {
     /// The current roots of the partitions in `shared` that can be compared.
     pub fn of(store: &Store, shared: &PartitionSet) -> Self {
         let untrusted = store.recovery().untrusted();
-        let (mut partitions, mut roots) = (PartitionSet::empty(shared.of()), Vec::new());
-        for partition in shared.iter().filter(|partition| untrusted.binary_search(partition).is_err()) {
-            if let Some(root) = store.merkle().root(partition) {
+        let mut partitions = PartitionSet::empty(shared.of());
+        let mut roots = Vec::new();
+
+        for partition in shared.iter() {
+            let is_trusted = untrusted.binary_search(&partition).is_err();
+            if is_trusted && let Some(root) = store.merkle().root(partition) {
                 partitions.insert(partition);
                 roots.push(root);
             }
         }
+
         Self { partitions, roots }
     }
 
     /// One hash for all roots. Equal sets of equal roots have equal hashes.
     pub fn hash(&self) -> u64 {
         let mut hasher = Xxh3::new();
-        let words = self.partitions.words().iter().chain(&self.roots);
-        words.for_each(|word| hasher.update(&word.to_le_bytes()));
+        for word in self.partitions.words().iter().chain(&self.roots) {
+            hasher.update(&word.to_le_bytes());
+        }
         hasher.digest()
     }
 
@@ -180,29 +233,55 @@ impl Roots {
     pub(crate) fn from_answer(of: PartitionCount, partitions: Vec<u64>, roots: &[u8]) -> Option<Self> {
         let partitions = PartitionSet::from_words(of, partitions)?;
         let roots: Vec<u64> = unpacked(roots).collect();
-        (roots.len() == partitions.len()).then_some(Self { partitions, roots })
+        if roots.len() != partitions.len() {
+            return None;
+        }
+
+        Some(Self { partitions, roots })
     }
 
-    /// The partitions that both nodes can compare, each with the exclusive-or of its two roots.
+    /// The partitions that both nodes can compare, in order, each with the XOR of its two roots. That is 0 if they
+    /// agree.
     pub(crate) fn differences(&self, other: &Self) -> Vec<(PartitionId, u64)> {
         let theirs: Vec<(PartitionId, u64)> = other.partitions.iter().zip(other.roots.iter().copied()).collect();
-        let of_theirs = |partition| theirs.binary_search_by_key(&partition, |(p, _)| *p).ok().map(|at| theirs[at].1);
-        let both = self.partitions.iter().zip(&self.roots).filter_map(|(p, mine)| Some((p, mine ^ of_theirs(p)?)));
-        both.collect()
+
+        let mut differences = Vec::new();
+        for (partition, our_root) in self.partitions.iter().zip(&self.roots) {
+            if let Ok(index) = theirs.binary_search_by_key(&partition, |&(partition, _)| partition) {
+                let (_, their_root) = theirs[index];
+                differences.push((partition, our_root ^ their_root));
+            }
+        }
+
+        differences
     }
 }
 
 /// The digests that a group asks for. Returns `None` if there is no tree, or if the group does not fit it.
 pub(crate) fn digests(store: &Store, group: &Group) -> Option<Vec<u64>> {
     let leaves = store.merkle().leaves(group.partition)?;
-    let (height, depth, below) = (leaves.len().ilog2(), u32::from(group.depth), u32::from(group.below));
-    let width = 1_usize << height.checked_sub(depth + below)?;
-    let count = group.nodes.len().checked_mul(1 << below).filter(|&count| count <= DIGESTS_MAX)?;
+    let height = leaves.len().ilog2();
+    let below = u32::from(group.below);
+    let digest_depth = u32::from(group.depth) + below;
+
+    let leaves_per_digest = 1_usize << height.checked_sub(digest_depth)?;
+    let leaves_per_node = leaves_per_digest << below;
+
+    let count = group.nodes.len().checked_mul(1 << below)?;
+    if count > DIGESTS_MAX {
+        return None;
+    }
+
     let mut digests = Vec::with_capacity(count);
     for &node in &group.nodes {
-        let first = (node as usize).checked_mul(width << below)?;
-        let under = leaves.get(first..first + (width << below))?;
-        digests.extend(under.chunks(width).map(|leaves| leaves.iter().fold(0, |all, leaf| all ^ leaf)));
+        let first_leaf = (node as usize).checked_mul(leaves_per_node)?;
+        let node_leaves = leaves.get(first_leaf..first_leaf + leaves_per_node)?;
+        digests.extend(node_leaves.chunks(leaves_per_digest).map(xor_all));
     }
+
     Some(digests)
+}
+
+fn xor_all(leaves: &[u64]) -> u64 {
+    leaves.iter().fold(0, |all, leaf| all ^ leaf)
 }

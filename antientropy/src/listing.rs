@@ -1,4 +1,9 @@
-//! Lists the versions in some leaves: the row keys, with the digests of their objects.
+//! Lists the rows under some leaves of the Merkle trees: their keys, with the digests of their objects.
+//!
+//! Once a round knows which leaves differ, both nodes list those leaves, and the round compares the two listings to
+//! find the rows that differ (`reconcile.rs`). A listing holds at most [`ROWS_MAX`] rows, and the next one continues
+//! after its last row. A row key begins with its token, so rows are in the order of the leaves. This has nothing to do
+//! with the listings that clients request.
 
 use bytes::Bytes;
 use rondo_ring::Token;
@@ -14,7 +19,7 @@ pub(crate) struct Listing {
     pub(crate) rows: Vec<(Bytes, u64)>,
     /// The last row that the listing covers; `None` if it is complete.
     pub(crate) upto: Option<Bytes>,
-    /// How complete this node's data is in these partitions; the worst counts. Unreadable rows may be readable later.
+    /// How complete this node's data is in these partitions. The worst of them counts.
     pub(crate) sync_status: PartitionSyncStatus,
 }
 
@@ -27,26 +32,34 @@ pub(crate) fn list(
     upto: Option<&Bytes>,
 ) -> Result<Listing, StoreError> {
     let mut listing = Listing::default();
+
     for span in spans {
-        let (Some((first, _)), Some((_, last))) = (
-            pair.store.merkle().leaf_tokens(span.partition, span.first as usize),
-            pair.store.merkle().leaf_tokens(span.partition, span.last as usize),
-        ) else {
-            continue;
-        };
-        if after.is_some_and(|after| token_of(after) > last) {
+        let first_leaf = pair.store.merkle().leaf_tokens(span.partition, span.first as usize);
+        let last_leaf = pair.store.merkle().leaf_tokens(span.partition, span.last as usize);
+        let Some((first_token, _)) = first_leaf else { continue };
+        let Some((_, last_token)) = last_leaf else { continue };
+
+        // Skip the spans that end before the requested range, and stop at the first one that begins after it.
+        if after.is_some_and(|after| token_of(after) > last_token) {
             continue;
         }
-        if upto.is_some_and(|upto| token_of(upto) < first) {
+        if upto.is_some_and(|upto| token_of(upto) < first_token) {
             break;
         }
-        if listing.add(pair, (first, last), after.filter(|after| token_of(after) >= first), upto)? {
+
+        let after_in_span = after.filter(|after| token_of(after) >= first_token);
+        let is_full = listing.add(pair, (first_token, last_token), after_in_span, upto)?;
+        if is_full {
             break;
         }
     }
+
     // Check this last, so that data lost during the listing is taken into account.
-    let standings = spans.iter().map(|span| pair.store.recovery().sync_status(span.partition));
-    listing.sync_status = standings.fold(listing.sync_status, PartitionSyncStatus::max);
+    for span in spans {
+        let sync_status = pair.store.recovery().sync_status(span.partition);
+        listing.sync_status = listing.sync_status.max(sync_status);
+    }
+
     Ok(listing)
 }
 
@@ -60,19 +73,24 @@ impl Listing {
         upto: Option<&Bytes>,
     ) -> Result<bool, StoreError> {
         let mut after = after.cloned();
+
         loop {
             let page = match pair.store.scan_tokens(tokens, after.as_deref(), ROWS_MAX, VALUES_BYTES_MAX) {
-                // An unreadable row counts as missing: the other node's object replaces it.
+                Ok(page) => page,
+                // The range is left out, but may be readable later. `Recovering` makes a refill ask again.
                 Err(StoreError::Damaged) => {
                     self.sync_status = PartitionSyncStatus::Recovering;
                     return Ok(false);
                 }
-                page => page?,
+                Err(error) => return Err(error),
             };
+
+            // The rows that the scan skipped must not look deleted (A10), so the listing is marked as incomplete. They
+            // never become readable, so `Recovered` tells a refill not to wait for them.
             if page.damaged > 0 {
-                // These rows must not look deleted (A10). They never become readable, so a refill need not wait for them.
                 self.sync_status = self.sync_status.max(PartitionSyncStatus::Recovered);
             }
+
             for (row, envelope) in page.rows {
                 if upto.is_some_and(|upto| row > *upto) {
                     return Ok(false);
@@ -81,14 +99,16 @@ impl Listing {
                     self.upto = self.rows.last().map(|(row, _)| row.clone());
                     return Ok(true);
                 }
-                if is_about_to_go(pair, &row, &envelope) {
+                if is_about_to_be_reaped(pair, &row, &envelope) || !pair.shares_row(&row) {
                     continue;
                 }
-                if let (true, Some(digest)) = (pair.shares_row(&row), Object::digest(&envelope)) {
+
+                if let Some(digest) = Object::digest(&envelope) {
                     // Copy the key, because the row may be a slice of a large block.
                     self.rows.push((Bytes::copy_from_slice(&row), digest));
                 }
             }
+
             if page.complete || page.last.is_none() {
                 return Ok(false);
             }
@@ -97,15 +117,23 @@ impl Listing {
     }
 }
 
-/// Whether the object is dead and every replica has seen it. Then its row goes soon, and may be gone on the other node,
-/// unless it stays for kept changes.
-fn is_about_to_go(pair: &Pair<'_>, row: &[u8], envelope: &Bytes) -> bool {
-    let stable = pair.store.stability().context(pair.view.partition_of(token_of(row)));
-    let goes = |object: Object| stable.can_reap(&object) && !pair.keeps_row(row, &object);
-    !stable.seen.is_empty() && Object::decode_verified(envelope).is_ok_and(goes)
+/// Whether the object is deleted or expired, every replica has seen that, and no change feed needs the row. The other
+/// node may have reaped such a row already.
+fn is_about_to_be_reaped(pair: &Pair<'_>, row: &[u8], envelope: &Bytes) -> bool {
+    let partition = pair.view.partition_of(token_of(row));
+    let stable = pair.store.stability().context(partition);
+    if stable.seen.is_empty() {
+        return false;
+    }
+
+    let Ok(object) = Object::decode_verified(envelope) else { return false };
+    stable.can_reap(&object) && !pair.keeps_row(row, &object)
 }
 
 /// The token at the beginning of a row key. Returns the first token if the key is too short.
 pub(crate) fn token_of(row: &[u8]) -> Token {
-    Token(row.first_chunk().map_or(0, |token| u64::from_be_bytes(*token)))
+    match row.first_chunk() {
+        Some(prefix) => Token(u64::from_be_bytes(*prefix)),
+        None => Token(0),
+    }
 }

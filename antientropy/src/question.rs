@@ -1,4 +1,13 @@
-//! Messages between two nodes that compare their data. These types are the wire format (postcard).
+//! The requests and responses between two nodes that compare, repair or transfer their data.
+//!
+//! A [`Question`] is a request, and an [`Answer`] is its response. Rounds (`round.rs`), partition transfers
+//! (`transfer.rs`) and the agreement before reaping (`stability.rs`) send questions, and `answer.rs` serves them.
+//!
+//! Every partition has a Merkle tree, whose leaves each cover a range of tokens. A row key begins with its token, so a
+//! run of adjacent leaves, a [`Span`], is also a range of rows. Rows travel in *pages* of limited size.
+//!
+//! These types are the wire format, encoded with postcard. New variants go at the end, so that a node of an earlier
+//! release still understands the existing ones.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId, PartitionId};
@@ -15,12 +24,12 @@ pub(crate) const DIGESTS_MAX: usize = 1 << 16;
 pub(crate) const ROWS_MAX: usize = 1_024;
 /// Size of the values after which a message ends, in bytes. The last object may exceed it.
 pub(crate) const VALUES_BYTES_MAX: usize = 512 << 10;
-/// A large page has this many times the rows and bytes of another.
+/// A page for [`Question::ManyRows`] has this many times the rows and bytes of an ordinary page.
 pub(crate) const LARGE_PAGE: usize = 4;
 /// Maximum number of spans in a question for versions.
 pub(crate) const SPANS_MAX: usize = 1_024;
 
-/// A question from the node that started the exchange. The other node keeps no state between two questions.
+/// A request from the node that started the exchange. The responding node keeps no state between two requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Question {
     /// Compares one hash over all roots that the asking node could compare.
@@ -47,7 +56,7 @@ pub enum Question {
     Merge(Vec<(Bytes, Bytes)>),
     /// Asks the other node to start an exchange soon. Used if it is the one that starts the exchanges of the pair.
     StartExchange,
-    /// Asks for all leaves of a partition that changes hands. The answer is [`Answer::Digests`] for one group.
+    /// Asks for all leaves of a partition that is being transferred. The answer is [`Answer::Digests`] for one group.
     Leaves {
         /// The partition of the tree.
         partition: PartitionId,
@@ -63,11 +72,11 @@ pub enum Question {
         /// The topology that the other node must have installed.
         since: Epoch,
     },
-    /// Asks a replica which of these rows contain something that it lacks. The asking node owns them no longer.
+    /// Asks a replica which of these rows contain something that it lacks. The asking node then sends only those.
     Offer(Vec<ValueRequest>),
     /// Asks a replica to merge these rows: row key and envelope. The asking node will remove them.
     Keep(Vec<(Bytes, Bytes)>),
-    /// Asks a member how it stands ([`crate::stability`]), and what it knows of these partitions.
+    /// Asks a member for its [`Standing`]: its write counters and clock, and what it has seen of these partitions.
     Standing(Vec<PartitionId>),
     /// Asks a replica to complete a round with another replica of these partitions. The answer is [`Answer::Merged`].
     CompleteRound {
@@ -80,7 +89,8 @@ pub enum Question {
     StableContexts {
         /// The partitions.
         partitions: Vec<PartitionId>,
-        /// See [`crate::Pair::replication`]. If the other node has another one, it answers with empty contexts.
+        /// See [`crate::Pair::replication`]. If the other node has a different value, it answers with
+        /// [`Answer::NotInstalled`], unless all the contexts are empty.
         replication: u64,
     },
     /// Asks a replica to add to its stable contexts. The answer is [`Answer::Merged`].
@@ -89,10 +99,11 @@ pub enum Question {
         contexts: Vec<(PartitionId, StableContext)>,
         /// The configuration for which the contexts hold.
         configuration: Configuration,
-        /// The storage instance of the replica when it said what it had seen.
+        /// The storage instance that the replica had when it reported its [`Standing`].
         instance: ActorId,
     },
-    /// Asks a source which rounds it has promised for the registers in a partition that changes hands.
+    /// Asks a source which consensus rounds it has promised to the leaders of registers, in a partition that is being
+    /// transferred. These rounds have nothing to do with anti-entropy rounds.
     Rounds {
         /// The partition.
         partition: PartitionId,
@@ -108,17 +119,17 @@ pub enum Question {
         /// The topology that the other node must have installed.
         since: Epoch,
     },
-    /// Asks a replica to [seal](rondo_storage::store::Registers::seal) the registers of each partition up to a counter. From
-    /// cluster version 7 on.
+    /// Asks a replica to [seal](rondo_storage::store::Registers::seal) the registers of each partition up to a counter.
+    /// From cluster version 7 on.
     Seal(Vec<(PartitionId, u64)>),
 }
 
-/// The answers.
+/// The response to a [`Question`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
     /// The hashes of the roots are equal.
     Same,
-    /// The hashes differ. These are all roots that the answering node could compare.
+    /// The hashes differ. The answer has all the roots that the answering node can compare.
     Roots {
         /// The partitions as a bit set, 64 in a word, beginning with partition 0.
         partitions: Vec<u64>,
@@ -150,7 +161,7 @@ pub enum Answer {
     Starting,
     /// The answering node cannot answer now, or did not understand the question. Nothing was changed.
     Refused,
-    /// The answering node has not installed the topology in the question, or knows another N of a bucket.
+    /// The answering node has not installed the topology in the question, or has a different N for some bucket.
     NotInstalled,
     /// The answering node may lack rows of the partition until it has been refilled. Then the copy must begin again.
     Recovering,
@@ -158,25 +169,26 @@ pub enum Answer {
     Rows(RowPage),
     /// The offered rows that contain something new, as ascending indexes into the offer.
     Lacking(Vec<u32>),
-    /// How the member stands.
+    /// The response to [`Question::Standing`].
     Standing(Box<Standing>),
     /// The stable contexts of the partitions, in the order of the question.
     StableContexts(Vec<StableContext>),
-    /// The promised rounds, one for each N.
+    /// The consensus rounds that the source has promised, one for each N.
     Rounds(Vec<Round>),
-    /// Like [`Merged`](Self::Merged), with the number of rows that were new. It answers [`Question::Merge`] from cluster
-    /// version 11 on.
+    /// Like [`Merged`](Self::Merged), with the number of rows that were new. It answers [`Question::Merge`] from
+    /// cluster version 11 on.
     Changed(u64),
 }
 
-/// Nodes of a partition's Merkle tree, and how far below them the requested digests are.
+/// A request for digests from a partition's Merkle tree: some tree nodes at one depth, and how many levels below them
+/// the digests are. For example, the root with `below` = 6 stands for the 64 digests at depth 6.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
     /// The partition of the tree.
     pub partition: PartitionId,
     /// The level of the nodes below the root. Each level halves the range of tokens.
     pub depth: u8,
-    /// The level of the digests below the nodes.
+    /// The number of levels from the nodes down to the digests; 0 for the digests of the nodes themselves.
     pub below: u8,
     /// The indexes of the nodes in their level, from 0 to 2^depth − 1.
     pub nodes: Vec<u32>,
@@ -193,7 +205,7 @@ pub struct Span {
     pub last: u32,
 }
 
-/// Some rows of a list of spans, and how far they go.
+/// A page of the rows in a list of spans, and the position at which the next page begins.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowPage {
     /// Row key and envelope, in order.
@@ -224,7 +236,8 @@ impl Question {
         postcard::from_bytes(bytes).ok()
     }
 
-    /// The question for a larger page of the same rows, if there is one. Clients would notice such pages.
+    /// The same question for a larger page, if there is one. It is meant for idle nodes, because large pages would slow
+    /// clients down.
     pub fn enlarged(&self) -> Option<Self> {
         let Self::Rows { spans, after, since } = self else { return None };
         Some(Self::ManyRows { spans: spans.clone(), after: after.clone(), since: *since })
@@ -233,6 +246,7 @@ impl Question {
     /// The partitions that the question names, and that must exist for an answer.
     pub(crate) fn partitions(&self) -> Vec<PartitionId> {
         let of_spans = |spans: &[Span]| spans.iter().map(|span| span.partition).collect();
+
         match self {
             Self::Versions { spans, .. } | Self::Rows { spans, .. } | Self::ManyRows { spans, .. } => of_spans(spans),
             Self::Leaves { partition, .. } | Self::Rounds { partition, .. } => vec![*partition],
@@ -242,12 +256,12 @@ impl Question {
             Self::JoinStable { contexts, .. } => contexts.iter().map(|(partition, _)| *partition).collect(),
             Self::Seal(counters) => counters.iter().map(|(partition, _)| *partition).collect(),
             Self::Compare { .. } | Self::StartExchange => Vec::new(),
-            // Each group and each row is answered by itself.
+            // These are checked for each group or row, rather than for the question as a whole.
             Self::Digests(_) | Self::Values(_) | Self::Merge(_) | Self::Offer(_) | Self::Keep(_) => Vec::new(),
         }
     }
 
-    /// Whether the question belongs to the transfer of a partition that changes hands.
+    /// Whether the question belongs to the transfer of a partition between a new or former replica and a current one.
     pub fn is_transfer(&self) -> bool {
         matches!(self, Self::Leaves { .. } | Self::Rows { .. } | Self::ManyRows { .. } | Self::Offer(_) | Self::Keep(_))
     }
@@ -255,13 +269,24 @@ impl Question {
     /// Whether the question moves data, so that it is throttled while clients have to wait.
     pub fn is_bulk(&self) -> bool {
         match self {
-            Self::Compare { .. } | Self::Digests(_) | Self::StartExchange | Self::Leaves { .. } => false,
-            Self::Rounds { .. } | Self::Seal(_) => false,
-            Self::Standing(_) | Self::CompleteRound { .. } | Self::StableContexts { .. } | Self::JoinStable { .. } => {
-                false
-            }
-            Self::Versions { .. } | Self::Values(_) | Self::Merge(_) => true,
-            Self::Rows { .. } | Self::ManyRows { .. } | Self::Offer(_) | Self::Keep(_) => true,
+            Self::Versions { .. }
+            | Self::Values(_)
+            | Self::Merge(_)
+            | Self::Rows { .. }
+            | Self::ManyRows { .. }
+            | Self::Offer(_)
+            | Self::Keep(_) => true,
+
+            Self::Compare { .. }
+            | Self::Digests(_)
+            | Self::StartExchange
+            | Self::Leaves { .. }
+            | Self::Rounds { .. }
+            | Self::Seal(_)
+            | Self::Standing(_)
+            | Self::CompleteRound { .. }
+            | Self::StableContexts { .. }
+            | Self::JoinStable { .. } => false,
         }
     }
 }
@@ -272,7 +297,7 @@ impl Answer {
         self.encode_after(Vec::new())
     }
 
-    /// Encodes the answer behind other bytes.
+    /// Appends the encoded answer to `bytes`.
     pub fn encode_after(&self, mut bytes: Vec<u8>) -> Vec<u8> {
         // A buffer that grows would copy the rows several times.
         bytes.reserve(self.bytes_expected());
@@ -280,17 +305,19 @@ impl Answer {
         bytes
     }
 
-    /// About the encoded size of an answer with rows, which can be large.
+    /// Estimates the encoded size. Only rows are counted, because only they can make an answer large.
     fn bytes_expected(&self) -> usize {
-        /// The lengths of a row's parts, and what an answer has besides.
-        const OTHER_BYTES: usize = 16;
+        /// Room for the length prefixes of a row, and once more for the answer's other fields.
+        const OVERHEAD_BYTES: usize = 16;
+
         let rows = match self {
             Self::Rows(page) => &page.rows[..],
             Self::Values { rows, .. } => &rows[..],
             _ => &[],
         };
-        let bytes = rows.iter().map(|(row, envelope)| row.len() + envelope.len() + OTHER_BYTES);
-        OTHER_BYTES + bytes.sum::<usize>()
+
+        let row_bytes: usize = rows.iter().map(|(row, envelope)| row.len() + envelope.len() + OVERHEAD_BYTES).sum();
+        OVERHEAD_BYTES + row_bytes
     }
 
     /// Decodes an answer. Returns `None` if the bytes are not an answer of this release.

@@ -1,6 +1,18 @@
-//! The last part of a round. In the leaves that differ, the nodes compare versions, then send each other only the
-//! values that one of them lacks.
+//! The last part of a round, which repairs the rows under the Merkle leaves that differ.
+//!
+//! The round creates a [`Reconciliation`] for those leaves, and passes its events on to it. The reconciliation works
+//! through them one page at a time:
+//! 1. **List.** Both nodes list their row keys with a digest of each object, and this node compares the listings.
+//! 2. **Drop.** In a complete round, the other node's stable context says which writes it has seen. If it has seen a
+//!    version and no longer has the row, the version was replaced and reaped there, so it is removed here too.
+//! 3. **Fetch** and merge the rows that are missing or different here. The request includes a summary of the local
+//!    object, so the other node sends a value only if this node lacks it (A5).
+//! 4. **Send** the rows that the other node lacks, and those that still differ after the merge.
+//!
+//! A push fetches nothing. Instead it **offers** summaries of the rows that differ, and sends those that the other node
+//! asks for. Any round pauses if another round turns out to be moving the same rows (`reconcile/overlap.rs`).
 
+mod fetch;
 mod overdue;
 mod overlap;
 
@@ -15,26 +27,24 @@ use rondo_storage::versions::Object;
 use crate::backlog::Unrepaired;
 use crate::compare::Pair;
 use crate::listing::{self, Listing, token_of};
-use crate::question::{Answer, Question, ROWS_MAX, SPANS_MAX, Span, VALUES_BYTES_MAX, ValueRequest};
+use crate::question::{Answer, Question, SPANS_MAX, Span, VALUES_BYTES_MAX, ValueRequest};
 use crate::round::Event;
 use overdue::Overdue;
 use overlap::Overlap;
-
-/// Up to this many rows are always fetched together.
-const FEW_ROWS: usize = 4;
 
 /// Which of the two nodes gets the rows that it lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Direction {
     Both,
-    /// Only the other node. This one writes nothing, so its disk may be full.
+    /// Only the other node. This node writes nothing, so the repair works even if its disk is full.
     Outward,
 }
 
 /// What the round must do next.
 #[derive(Debug)]
-pub(crate) enum Step {
+pub(crate) enum RepairAction {
     Ask(Question),
+    /// Merge these rows here: row key and envelope.
     Merge(Vec<(Bytes, Bytes)>),
     Wait(Duration),
     Done,
@@ -47,11 +57,11 @@ struct DifferingRow {
     row: Bytes,
     /// The digest of the other node's object.
     digest: u64,
-    /// Whether there is an object here as well. Then the other node may lack some of it.
+    /// Whether this node has an object in the row as well. If so, the other node may lack some of its versions.
     is_held: bool,
 }
 
-/// The rows that a page of versions covers.
+/// The range of rows that a page of versions covers.
 #[derive(Clone, Debug, Default)]
 struct ListedRange {
     spans: Vec<Span>,
@@ -66,15 +76,24 @@ impl ListedRange {
     }
 }
 
+/// What the reconciliation is waiting for.
 #[derive(Debug)]
-enum Stage {
+enum RepairStage {
+    /// The other node's listing, to compare with `ours`.
     Listing { ours: Listing },
+    /// The end of a pause, during which another round may move the same rows.
     Yielding,
+    /// The other node's listing of the same range, after such a pause.
     ListingAgain { ours: Listing },
+    /// The local merge that removes replaced versions.
     Dropping,
+    /// The other node's objects in these rows.
     Fetching { asked: Vec<DifferingRow> },
+    /// The local merge of the objects that were fetched for these rows.
     Merging { examined: Vec<DifferingRow> },
+    /// The other node's choice among these rows.
     Offering { offered: Vec<DifferingRow> },
+    /// The other node's acknowledgement of the rows that were sent.
     Sending,
 }
 
@@ -82,24 +101,27 @@ enum Stage {
 #[derive(Debug)]
 pub(crate) struct Reconciliation {
     direction: Direction,
+    /// The spans that are not completely listed yet.
     spans: VecDeque<Span>,
     /// The number of leaves in the spans at the beginning.
-    leaves: u64,
+    total_leaves: u64,
     overdue: Overdue,
     overlap: Overlap,
     has_fetched: bool,
+    /// The row after which the next page of versions begins; `None` for the beginning of the first span.
     after: Option<Bytes>,
+    /// The range of the current page of versions.
     listed: ListedRange,
-    stage: Stage,
-    /// What the other node has seen of each partition. Empty if that is not asked for.
+    stage: RepairStage,
+    /// The other node's stable context for each partition. Empty unless the round is a complete one.
     stable: BTreeMap<PartitionId, StableContext>,
-    /// What the other node does not have and has seen replaced: row keys and objects that replace it here.
+    /// Rows with versions that the other node has seen replaced, each with an envelope whose merge removes them.
     to_drop: Vec<(Bytes, Bytes)>,
     to_fetch: VecDeque<DifferingRow>,
-    /// Rows that both nodes have. The other one says which of them it needs.
+    /// In a push, the rows that both nodes have and that differ. The other node says which of them it needs.
     to_offer: Vec<DifferingRow>,
     to_send: VecDeque<Bytes>,
-    /// Partitions in which a key differed that both nodes own.
+    /// The partitions in which a key that both nodes own has differed.
     pub(crate) differing: BTreeSet<PartitionId>,
     pub(crate) keys_differing: u64,
     pub(crate) keys_repaired: u64,
@@ -115,7 +137,7 @@ impl Reconciliation {
     ) -> Self {
         Self {
             direction,
-            leaves: leaves_in(&spans),
+            total_leaves: leaves_in(&spans),
             overdue: Overdue::default(),
             overlap: Overlap::default(),
             has_fetched: false,
@@ -124,7 +146,7 @@ impl Reconciliation {
             to_drop: Vec::new(),
             after: None,
             listed: ListedRange::default(),
-            stage: Stage::Sending,
+            stage: RepairStage::Sending,
             to_fetch: VecDeque::new(),
             to_offer: Vec::new(),
             to_send: VecDeque::new(),
@@ -135,80 +157,129 @@ impl Reconciliation {
         }
     }
 
-    pub(crate) fn step(&mut self, event: Event, pair: &Pair<'_>) -> Step {
-        match (std::mem::replace(&mut self.stage, Stage::Sending), event) {
-            (_, Event::Begin) => self.next_page(pair),
-            (Stage::Listing { ours }, Event::Answered(Answer::Versions { rows, upto, sync_status })) => {
+    /// Takes an event of the round and returns the next action. Reads from the disk.
+    pub(crate) fn step(&mut self, event: Event, pair: &Pair<'_>) -> RepairAction {
+        let stage = std::mem::replace(&mut self.stage, RepairStage::Sending);
+
+        match (stage, event) {
+            (_, Event::Begin) => self.list_next_page(pair),
+            (RepairStage::Listing { ours }, Event::Answered(Answer::Versions { rows, upto, sync_status })) => {
                 self.sync_status = self.sync_status.max(sync_status);
                 self.on_listing(ours, Listing { rows, upto, sync_status }, pair)
             }
-            (Stage::Yielding, Event::Waited) => self.list_again(pair),
-            (Stage::ListingAgain { ours }, Event::Answered(Answer::Versions { rows, sync_status, .. })) => {
+            (RepairStage::Yielding, Event::Waited) => self.list_again(pair),
+            (RepairStage::ListingAgain { ours }, Event::Answered(Answer::Versions { rows, sync_status, .. })) => {
                 self.sync_status = self.sync_status.max(sync_status);
                 self.leave_out_equal_rows(&ours.rows, rows);
                 self.advance(pair)
             }
-            (Stage::Dropping, Event::Merged(changed)) => {
+            (RepairStage::Dropping, Event::Merged(changed)) => {
                 self.keys_repaired += changed;
                 self.advance(pair)
             }
-            (Stage::Fetching { asked }, Event::Answered(Answer::Values { rows, examined })) => {
+            (RepairStage::Fetching { asked }, Event::Answered(Answer::Values { rows, examined })) => {
                 self.on_values(asked, rows, examined as usize, pair)
             }
-            (Stage::Merging { examined }, Event::Merged(changed)) => {
+            (RepairStage::Merging { examined }, Event::Merged(changed)) => {
                 self.keys_repaired += changed;
                 self.overlap.on_page_merged(changed, pair.store.clock().now_us());
                 self.after_merge(examined, pair)
             }
-            (Stage::Offering { offered }, Event::Answered(answer)) => self.on_offered(offered, &answer, pair),
-            (Stage::Sending, Event::Answered(Answer::Merged)) => self.advance(pair),
-            (Stage::Sending, Event::Answered(Answer::Changed(changed))) => {
+            (RepairStage::Offering { offered }, Event::Answered(answer)) => self.on_offered(offered, &answer, pair),
+            (RepairStage::Sending, Event::Answered(Answer::Merged)) => self.advance(pair),
+            (RepairStage::Sending, Event::Answered(Answer::Changed(changed))) => {
                 self.overlap.on_page_merged(changed, pair.store.clock().now_us());
                 self.advance(pair)
             }
-            _ => Step::Failed,
+            _ => RepairAction::Failed,
         }
     }
 
-    /// See [`Round::unrepaired`](crate::Round::unrepaired).
+    /// Continues with the first kind of work that is left in the current page, or else with the next page.
+    fn advance(&mut self, pair: &Pair<'_>) -> RepairAction {
+        if !self.to_drop.is_empty() {
+            self.stage = RepairStage::Dropping;
+            return RepairAction::Merge(std::mem::take(&mut self.to_drop));
+        }
+
+        if let Some(pause) = self.overlap.pause()
+            && self.rows_to_move() > 0
+        {
+            self.stage = RepairStage::Yielding;
+            return RepairAction::Wait(pause);
+        }
+
+        if !self.to_fetch.is_empty() {
+            return self.fetch(pair);
+        }
+        if !self.to_offer.is_empty() {
+            return self.offer(pair);
+        }
+        if !self.to_send.is_empty() {
+            return self.send(pair);
+        }
+
+        self.list_next_page(pair)
+    }
+
+    /// Estimates the number of keys that are still to be repaired. See [`Round::unrepaired`](crate::Round::unrepaired).
     pub(crate) fn unrepaired(&self) -> Option<Unrepaired> {
         let leaves_left = leaves_in(&self.spans);
-        let leaves_listed = (self.leaves - leaves_left).max(1);
+        let leaves_listed = (self.total_leaves - leaves_left).max(1);
 
-        // A leaf can also differ by keys that the two nodes do not share, so only a part of the leaves may need a repair.
+        // A leaf can also differ by keys that the two nodes do not share. So the remaining leaves are assumed to need a
+        // repair as often as the listed ones, for at most one key each.
         let unlisted = leaves_left * self.keys_differing.min(leaves_listed) / leaves_listed;
-        let being_fetched = if let Stage::Fetching { asked } = &self.stage { asked.len() } else { 0 };
+
+        let being_fetched = if let RepairStage::Fetching { asked } = &self.stage { asked.len() } else { 0 };
         let listed = (being_fetched + self.to_fetch.len() + self.to_send.len()) as u64;
 
         self.overdue.divide(listed + unlisted)
     }
 
-    fn next_page(&mut self, pair: &Pair<'_>) -> Step {
-        self.skip_finished(pair);
+    /// Lists the next page of versions here, and asks the other node for the same range.
+    fn list_next_page(&mut self, pair: &Pair<'_>) -> RepairAction {
+        self.skip_finished_spans(pair);
         if self.spans.is_empty() {
-            return Step::Done;
+            return RepairAction::Done;
         }
+
         let spans: Vec<Span> = self.spans.iter().take(SPANS_MAX).copied().collect();
-        let Ok(ours) = listing::list(pair, &spans, self.after.as_ref(), None) else { return Step::Failed };
+        let Ok(ours) = listing::list(pair, &spans, self.after.as_ref(), None) else { return RepairAction::Failed };
 
         self.listed = ListedRange { spans, after: self.after.clone(), upto: ours.upto.clone() };
-        self.stage = Stage::Listing { ours };
-        Step::Ask(self.listed.question())
+        self.stage = RepairStage::Listing { ours };
+        RepairAction::Ask(self.listed.question())
     }
 
-    fn list_again(&mut self, pair: &Pair<'_>) -> Step {
+    /// Removes the spans that end before the row at which the next page begins.
+    fn skip_finished_spans(&mut self, pair: &Pair<'_>) {
+        let Some(after) = self.after.as_deref().map(token_of) else { return };
+
+        while let Some(span) = self.spans.front() {
+            let last_leaf = pair.store.merkle().leaf_tokens(span.partition, span.last as usize);
+            if last_leaf.is_some_and(|(_, last_token)| last_token >= after) {
+                break;
+            }
+            self.spans.pop_front();
+        }
+    }
+
+    /// Lists the current page again, to find out which rows have arrived in another way during a pause.
+    fn list_again(&mut self, pair: &Pair<'_>) -> RepairAction {
         let ListedRange { spans, after, upto } = &self.listed;
-        let Ok(ours) = listing::list(pair, spans, after.as_ref(), upto.as_ref()) else { return Step::Failed };
+        let Ok(ours) = listing::list(pair, spans, after.as_ref(), upto.as_ref()) else { return RepairAction::Failed };
 
-        self.stage = Stage::ListingAgain { ours };
-        Step::Ask(self.listed.question())
+        self.stage = RepairStage::ListingAgain { ours };
+        RepairAction::Ask(self.listed.question())
     }
 
-    /// Leaves out the rows that no longer differ. None is added, or a key that is written all the time would keep the round here.
+    /// Leaves out the rows that no longer differ. New differences are not added, because a key that is written all the
+    /// time would keep the round on this page.
     fn leave_out_equal_rows(&mut self, ours: &[(Bytes, u64)], theirs: Vec<(Bytes, u64)>) {
         let theirs = BTreeMap::from_iter(theirs);
-        let equal = ours.iter().filter(|(row, digest)| theirs.get(row) == Some(digest));
-        let equal: BTreeSet<&Bytes> = equal.map(|(row, _)| row).collect();
+        let equal: BTreeSet<&Bytes> =
+            ours.iter().filter(|(row, digest)| theirs.get(row) == Some(digest)).map(|(row, _)| row).collect();
 
         let before = self.rows_to_move();
         self.to_fetch.retain(|differing| !equal.contains(&differing.row));
@@ -219,176 +290,132 @@ impl Reconciliation {
         self.overlap.on_listed_again(before - left, left);
     }
 
-    /// The number of rows that are left of the present page of versions.
+    /// The number of rows that are left of the current page of versions.
     fn rows_to_move(&self) -> usize {
         self.to_fetch.len() + self.to_offer.len() + self.to_send.len()
     }
 
-    /// Removes the spans that are finished.
-    fn skip_finished(&mut self, pair: &Pair<'_>) {
-        let Some(after) = self.after.as_deref().map(token_of) else { return };
-        let is_over = |span: &Span| {
-            let tokens = pair.store.merkle().leaf_tokens(span.partition, span.last as usize);
-            tokens.is_none_or(|(_, last)| last < after)
-        };
-        while self.spans.front().is_some_and(is_over) {
-            self.spans.pop_front();
-        }
-    }
-
     /// Compares both listings, up to the last row that both cover.
-    fn on_listing(&mut self, ours: Listing, theirs: Listing, pair: &Pair<'_>) -> Step {
-        let bound = match (ours.upto, theirs.upto) {
+    fn on_listing(&mut self, ours: Listing, theirs: Listing, pair: &Pair<'_>) -> RepairAction {
+        // `None` means that both listings cover their spans completely.
+        let last_covered = match (ours.upto, theirs.upto) {
             (Some(ours), Some(theirs)) => Some(ours.min(theirs)),
             (ours, theirs) => ours.or(theirs),
         };
-        if bound.is_some() && bound <= self.after {
-            return Step::Failed;
+
+        // A page that does not advance would be requested forever.
+        if last_covered.is_some() && last_covered <= self.after {
+            return RepairAction::Failed;
         }
-        let within = |row: &Bytes| bound.as_ref().is_none_or(|bound| row <= bound);
-        let mut ours: BTreeMap<Bytes, u64> = ours.rows.into_iter().filter(|(row, _)| within(row)).collect();
-        for (row, digest) in theirs.rows.into_iter().filter(|(row, _)| within(row) && pair.shares_row(row)) {
-            match (ours.remove(&row), self.direction) {
-                (Some(held), _) if held == digest => {}
-                (held, Direction::Both) => {
-                    self.to_fetch.push_back(DifferingRow { row, digest, is_held: held.is_some() });
-                }
-                (Some(_), Direction::Outward) => self.to_offer.push(DifferingRow { row, digest, is_held: true }),
-                (None, Direction::Outward) => {}
-            }
+
+        self.queue_differing_rows(ours.rows, theirs.rows, last_covered.as_ref(), pair);
+
+        // A missing row proves a deletion only if the other node has lost nothing (A10).
+        if theirs.sync_status == PartitionSyncStatus::Complete && self.queue_replaced_rows(pair).is_err() {
+            return RepairAction::Failed;
         }
-        self.to_send = ours.into_keys().collect();
-        if theirs.sync_status == PartitionSyncStatus::Complete {
-            for row in &self.to_send {
-                let Ok(replaced) = self.with_replaced(row, Object::default(), pair) else { return Step::Failed };
-                self.to_drop.extend(replaced.map(|object| (row.clone(), object)));
-            }
-        }
+
         self.keys_differing += (self.to_fetch.len() + self.to_send.len()) as u64;
-        let view = pair.view;
-        let rows = self.to_fetch.iter().map(|pull| &pull.row).chain(&self.to_send);
-        self.differing.extend(rows.map(|row| view.partition_of(token_of(row))));
-        if bound.is_none() {
+        let rows_to_fetch = self.to_fetch.iter().map(|differing| &differing.row);
+        for row in rows_to_fetch.chain(&self.to_send) {
+            self.differing.insert(partition_of(pair, row));
+        }
+
+        if last_covered.is_none() {
             self.spans.drain(..self.listed.spans.len());
         }
-        self.after = bound;
+        self.after = last_covered;
+
         self.advance(pair)
     }
 
-    /// Returns what the other node has of a row, extended by the versions here that it has seen replaced. Merged here,
-    /// that removes them. `None` if there are none.
-    fn with_replaced(&self, row: &Bytes, mut theirs: Object, pair: &Pair<'_>) -> Result<Option<Bytes>, StoreError> {
-        let stable = self.stable.get(&pair.view.partition_of(token_of(row)));
-        let Some(stable) = stable.filter(|_| pair.is_owned_by_peer(row)) else { return Ok(None) };
-        let held = match pair.store.row(row) {
+    /// Sorts the rows that differ between two listings into those to fetch, to offer and to send.
+    fn queue_differing_rows(
+        &mut self,
+        ours: Vec<(Bytes, u64)>,
+        theirs: Vec<(Bytes, u64)>,
+        last_covered: Option<&Bytes>,
+        pair: &Pair<'_>,
+    ) {
+        let is_covered = |row: &Bytes| last_covered.is_none_or(|last| row <= last);
+        let mut ours: BTreeMap<Bytes, u64> = ours.into_iter().filter(|(row, _)| is_covered(row)).collect();
+
+        for (row, digest) in theirs {
+            if !is_covered(&row) || !pair.shares_row(&row) {
+                continue;
+            }
+
+            let our_digest = ours.remove(&row);
+            if our_digest == Some(digest) {
+                continue;
+            }
+
+            let differing = DifferingRow { row, digest, is_held: our_digest.is_some() };
+            match self.direction {
+                Direction::Both => self.to_fetch.push_back(differing),
+                Direction::Outward if differing.is_held => self.to_offer.push(differing),
+                Direction::Outward => {}
+            }
+        }
+
+        // The remaining rows are those that the other node did not list.
+        self.to_send = ours.into_keys().collect();
+    }
+
+    /// Among the rows that only this node has, finds those with versions that the other node has seen replaced.
+    fn queue_replaced_rows(&mut self, pair: &Pair<'_>) -> Result<(), StoreError> {
+        for row in &self.to_send {
+            if let Some(envelope) = self.cover_replaced(row, Object::default(), pair)? {
+                self.to_drop.push((row.clone(), envelope));
+            }
+        }
+
+        Ok(())
+    }
+
+    /// Looks for versions of a row here that the other node has seen replaced: its stable context covers them, but its
+    /// object `theirs` does not have them. Returns `theirs`, encoded, with those versions added to its context, so that
+    /// merging it here removes them. Returns `None` if there are no such versions.
+    fn cover_replaced(&self, row: &Bytes, mut theirs: Object, pair: &Pair<'_>) -> Result<Option<Bytes>, StoreError> {
+        let Some(stable) = self.stable.get(&partition_of(pair, row)) else { return Ok(None) };
+
+        // The other node's context says nothing about a key of which that node is not a replica.
+        if !pair.is_owned_by_peer(row) {
+            return Ok(None);
+        }
+
+        let ours = match pair.store.row(row) {
             Ok(Some(envelope)) => Object::decode(&envelope)?,
             // A damaged row is replaced as a whole.
             Ok(None) | Err(StoreError::Damaged) => return Ok(None),
             Err(error) => return Err(error),
         };
-        Ok((!pair.keeps_row(row, &held) && theirs.cover_replaced(&held, &stable.seen)).then(|| theirs.encode()))
+
+        // The change feed still needs this row.
+        if pair.keeps_row(row, &ours) {
+            return Ok(None);
+        }
+
+        let has_replaced_versions = theirs.cover_replaced(&ours, &stable.seen);
+        if has_replaced_versions { Ok(Some(theirs.encode())) } else { Ok(None) }
     }
 
-    fn advance(&mut self, pair: &Pair<'_>) -> Step {
-        if !self.to_drop.is_empty() {
-            self.stage = Stage::Dropping;
-            return Step::Merge(std::mem::take(&mut self.to_drop));
-        }
-        if let Some(pause) = self.overlap.pause()
-            && self.rows_to_move() > 0
-        {
-            self.stage = Stage::Yielding;
-            return Step::Wait(pause);
-        }
-        if !self.to_fetch.is_empty() {
-            return self.fetch(pair);
-        }
-        if !self.to_offer.is_empty() {
-            return self.offer(pair);
-        }
-        if !self.to_send.is_empty() {
-            return self.send(pair);
-        }
-        self.next_page(pair)
-    }
-
-    fn fetch(&mut self, pair: &Pair<'_>) -> Step {
-        // The age of one row tells that this node is behind, even if a whole page takes too long on a slow link.
-        let is_first_of_many = !self.has_fetched && self.to_fetch.len() > FEW_ROWS;
-        let count = if is_first_of_many { 1 } else { self.to_fetch.len().min(ROWS_MAX) };
-        self.has_fetched = true;
-
-        let asked: Vec<DifferingRow> = self.to_fetch.drain(..count).collect();
-        // If the other node may have seen something replaced that is here, its whole object is needed.
-        let summary = |pull: &DifferingRow| match self.with_replaced(&pull.row, Object::default(), pair) {
-            Ok(Some(_)) | Err(_) => Bytes::new(),
-            Ok(None) => summary_of(pair, pull),
-        };
-        let wanted = |pull: &DifferingRow| ValueRequest { row: pull.row.clone(), summary: summary(pull) };
-        let question = Question::Values(asked.iter().map(wanted).collect());
-        self.overlap.on_page_begun(pair.store.clock().now_us());
-        self.stage = Stage::Fetching { asked };
-        Step::Ask(question)
-    }
-
-    fn on_values(
-        &mut self,
-        mut asked: Vec<DifferingRow>,
-        mut rows: Vec<(Bytes, Bytes)>,
-        examined: usize,
-        pair: &Pair<'_>,
-    ) -> Step {
-        if examined == 0 || examined > asked.len() {
-            return Step::Failed;
-        }
-        for pull in asked.drain(examined..).rev() {
-            self.to_fetch.push_front(pull);
-        }
-        let keys: BTreeSet<&Bytes> = asked.iter().map(|pull| &pull.row).collect();
-        rows.retain(|(row, _)| keys.contains(row));
-        self.overdue.note_fetched(&rows, pair.store.clock().now_us());
-        self.overlap.on_page_rows(&rows);
-        for (row, object) in rows.iter_mut().filter(|_| !self.stable.is_empty()) {
-            let Ok(theirs) = Object::decode(object) else { return Step::Failed };
-            match self.with_replaced(row, theirs, pair) {
-                Ok(Some(extended)) => *object = extended,
-                Ok(None) => {}
-                Err(_) => return Step::Failed,
-            }
-        }
-        rows.extend(asked.iter().filter(|pull| pull.is_held).filter_map(|pull| outdated(pair, &pull.row)));
-        if rows.is_empty() {
-            return self.after_merge(asked, pair);
-        }
-        self.stage = Stage::Merging { examined: asked };
-        Step::Merge(rows)
-    }
-
-    /// If an object now contains more here than on the other node, it is sent there.
-    fn after_merge(&mut self, examined: Vec<DifferingRow>, pair: &Pair<'_>) -> Step {
-        for DifferingRow { row, digest, .. } in examined.into_iter().filter(|pull| pull.is_held) {
-            let held = pair.store.row(&row).ok().flatten();
-            if held.and_then(|envelope| Object::digest(&envelope)).is_some_and(|held| held != digest) {
-                self.to_send.push_back(row);
-            }
-        }
-        self.advance(pair)
-    }
-
-    fn offer(&mut self, pair: &Pair<'_>) -> Step {
+    fn offer(&mut self, pair: &Pair<'_>) -> RepairAction {
         let offered = std::mem::take(&mut self.to_offer);
-        let summarise = |it: &DifferingRow| ValueRequest { row: it.row.clone(), summary: summary_of(pair, it) };
-        let question = Question::Offer(offered.iter().map(summarise).collect());
+        let summaries = offered
+            .iter()
+            .map(|differing| ValueRequest { row: differing.row.clone(), summary: summary_of(pair, differing) })
+            .collect();
 
-        self.stage = Stage::Offering { offered };
-        Step::Ask(question)
+        self.stage = RepairStage::Offering { offered };
+        RepairAction::Ask(Question::Offer(summaries))
     }
 
-    fn on_offered(&mut self, offered: Vec<DifferingRow>, answer: &Answer, pair: &Pair<'_>) -> Step {
+    fn on_offered(&mut self, offered: Vec<DifferingRow>, answer: &Answer, pair: &Pair<'_>) -> RepairAction {
         for (index, DifferingRow { row, .. }) in (0..).zip(offered) {
-            // A node that is still receiving the partition judges no offer, so it gets every row.
             let is_needed = match answer {
                 Answer::Lacking(indexes) => indexes.contains(&index),
+                // A node that is still receiving the partition refuses offers, so it gets every row.
                 _ => true,
             };
             if is_needed {
@@ -399,8 +426,10 @@ impl Reconciliation {
         self.advance(pair)
     }
 
-    fn send(&mut self, pair: &Pair<'_>) -> Step {
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+    /// Sends the other node one page of the rows that it lacks.
+    fn send(&mut self, pair: &Pair<'_>) -> RepairAction {
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         while bytes < VALUES_BYTES_MAX
             && let Some(row) = self.to_send.pop_front()
         {
@@ -415,8 +444,8 @@ impl Reconciliation {
         self.overlap.on_page_begun(now_us);
         self.overlap.on_page_rows(&rows);
 
-        self.stage = Stage::Sending;
-        if rows.is_empty() { self.next_page(pair) } else { Step::Ask(Question::Merge(rows)) }
+        self.stage = RepairStage::Sending;
+        if rows.is_empty() { self.list_next_page(pair) } else { RepairAction::Ask(Question::Merge(rows)) }
     }
 }
 
@@ -424,17 +453,18 @@ fn leaves_in(spans: &VecDeque<Span>) -> u64 {
     spans.iter().map(|span| u64::from(span.last - span.first) + 1).sum()
 }
 
-/// A row here that may have to forget storage instances, as the other node has done. Merged with itself, it does.
-fn outdated(pair: &Pair<'_>, row: &Bytes) -> Option<(Bytes, Bytes)> {
-    let stable = pair.store.stability().context(pair.view.partition_of(token_of(row)));
-    let held = pair.store.row(row).ok()?.filter(|_| !stable.gone.is_empty())?;
-    let object = Object::decode(&held).ok()?;
-    object.context.actors().any(|(actor, _)| stable.gone.binary_search(&actor).is_ok()).then(|| (row.clone(), held))
+fn partition_of(pair: &Pair<'_>, row: &[u8]) -> PartitionId {
+    pair.view.partition_of(token_of(row))
 }
 
-/// The object that is held here, without its values.
-fn summary_of(pair: &Pair<'_>, pull: &DifferingRow) -> Bytes {
-    let held = if pull.is_held { pair.store.row(&pull.row).ok().flatten() } else { None };
-    let object = held.and_then(|envelope| Object::decode(&envelope).ok());
-    object.map_or_else(Bytes::new, |object| object.summary().encode())
+/// This node's object in the row, encoded without its values. Empty if there is no readable object.
+fn summary_of(pair: &Pair<'_>, differing: &DifferingRow) -> Bytes {
+    if differing.is_held
+        && let Ok(Some(envelope)) = pair.store.row(&differing.row)
+        && let Ok(object) = Object::decode(&envelope)
+    {
+        return object.summary().encode();
+    }
+
+    Bytes::new()
 }

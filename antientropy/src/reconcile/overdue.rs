@@ -1,4 +1,8 @@
-//! Counts the repaired rows that are too old to be writes in flight.
+//! Counts the *overdue* rows of a round: the repaired rows that are too old to be writes in flight.
+//!
+//! A node that lacks such rows is behind, which the cluster status reports (`backlog.rs`). The round shows each page
+//! that it fetches or sends to [`Overdue`], and uses the counts to estimate how many keys each of the two nodes still
+//! lacks.
 
 use std::time::Duration;
 
@@ -7,16 +11,17 @@ use rondo_storage::versions::Object;
 
 use crate::backlog::{BEHIND_AFTER, Unrepaired};
 
-/// The number of rows that are decoded to judge a page.
+/// The number of rows that are decoded to estimate the age of a page.
 const SAMPLE_ROWS: usize = 4;
 
 /// The overdue rows that a round has found so far.
 #[derive(Debug, Default)]
 pub(super) struct Overdue {
-    /// Those that this node lacked.
+    /// The number of rows that this node lacked.
     here: u64,
-    /// Those that the other node lacked.
+    /// The number of rows that the other node lacked.
     there: u64,
+    /// The greatest age among the sampled rows.
     oldest: Duration,
 }
 
@@ -29,6 +34,7 @@ impl Overdue {
         self.there += self.count(rows, now_us);
     }
 
+    /// The number of overdue rows in a page. All of its rows count if any sampled row is overdue.
     fn count(&mut self, rows: &[(Bytes, Bytes)], now_us: u64) -> u64 {
         let ages = rows.iter().take(SAMPLE_ROWS).filter_map(|(_, envelope)| age_of(envelope, now_us));
         let oldest = ages.max().unwrap_or_default();
@@ -40,14 +46,15 @@ impl Overdue {
         rows.len() as u64
     }
 
-    /// Divides the keys that are left between the two nodes, like those that were found. `None` if none was overdue.
+    /// Divides the remaining keys between the two nodes, in the same proportion as the overdue rows found so far.
+    /// Returns `None` if no row was overdue.
     pub(super) fn divide(&self, keys_left: u64) -> Option<Unrepaired> {
         let found = self.here + self.there;
         if found == 0 {
             return None;
         }
 
-        // The last page is still on its way when no key is left.
+        // When no key is left, the last page is still on its way, so at least one key counts.
         let share = |part: u64| (keys_left.max(1) * part).div_ceil(found);
         Some(Unrepaired { here: share(self.here), there: share(self.there), age: self.oldest })
     }

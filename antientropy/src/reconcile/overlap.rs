@@ -4,9 +4,12 @@
 //! 2. A and B each list what C lacks. They find the same rows, and send them in the same order.
 //! 3. Every row crosses the link twice, or more often if complete rounds run as well.
 //!
-//! Of two copies of a page, the second changes nothing. The round that has brought it *yields*: it waits, lists again, and leaves
-//! out the rows that have arrived meanwhile. It goes on yielding for as long as rows keep arriving. The other round notices nothing.
-//! So no lock is needed, and if the other round fails, this one takes over after one pause.
+//! Of two copies of a page, the second changes nothing on the receiver. The round that moved the second copy therefore
+//! *yields*: it waits, lists its rows again, and leaves out those that have arrived meanwhile. It keeps yielding for as
+//! long as rows keep arriving. The other round notices nothing. So no lock is needed, and if the other round fails, the
+//! yielding round takes over after one pause.
+//!
+//! Each round reports its pages to an [`Overlap`], and checks [`Overlap::pause`] before it moves the next one.
 
 use std::time::Duration;
 
@@ -17,9 +20,9 @@ use rondo_simulation::{mutant, reached};
 const PAGE_BYTES_MIN: usize = 64 << 10;
 /// A page that takes less time shows that the link is fast enough to carry it twice.
 const PAGE_TIME_MIN: Duration = Duration::from_millis(250);
-/// The time of a page is measured with the wall clock, which can jump.
+/// Limits the measured time of a page, because it comes from the wall clock, which can jump.
 const PAGE_TIME_MAX: Duration = Duration::from_secs(300);
-/// Each listing reads the rows again, so shorter pauses than this double.
+/// Each listing reads the rows again, so the pause doubles after every listing until it reaches this length.
 const LONG_PAUSE: Duration = Duration::from_secs(8);
 
 /// What a round knows of other transfers of its rows.
@@ -44,7 +47,9 @@ impl Overlap {
 
     /// Notes the rows of the page, once they are known.
     pub(super) fn on_page_rows(&mut self, rows: &[(Bytes, Bytes)]) {
-        rows.iter().for_each(|_| reached("rows moved by exchanges"));
+        for _ in rows {
+            reached("rows moved by exchanges");
+        }
 
         self.page_rows = rows.len();
         self.page_bytes = rows.iter().map(|(_, envelope)| envelope.len()).sum();
@@ -52,6 +57,10 @@ impl Overlap {
 
     /// Notes that the page is merged, and how many of its rows were new to the receiver.
     pub(super) fn on_page_merged(&mut self, changed: u64, now_us: u64) {
+        if mutant("never yields to another round") {
+            return;
+        }
+
         let took = Duration::from_micros(now_us.saturating_sub(self.page_began_us));
         let was_costly = self.page_bytes >= PAGE_BYTES_MIN && took >= PAGE_TIME_MIN;
 
@@ -59,21 +68,26 @@ impl Overlap {
         let was_duplicate = 2 * changed <= self.page_rows as u64;
 
         // The other transfer has shared the link with this page, so twice the time is ample for its next one.
-        if was_costly && was_duplicate && !mutant("never yields to another round") {
+        if was_costly && was_duplicate {
             self.pause = Some(2 * took.min(PAGE_TIME_MAX));
         }
     }
 
     /// Notes how many rows have arrived in another way during the pause, and how many are left.
     pub(super) fn on_listed_again(&mut self, arrived: usize, left: usize) {
-        // Clients overwrite a few of the rows too. That must not hold up the repair of the others.
-        let is_other_at_work = left == 0 || 2 * arrived >= self.page_rows;
+        // Clients overwrite a few of the rows too, which must not hold up the repair of the others. So it takes at
+        // least half a page to show that another round is still running.
+        let is_other_round_active = left == 0 || 2 * arrived >= self.page_rows;
+        if !is_other_round_active {
+            self.pause = None;
+            return;
+        }
 
-        self.pause = match self.pause {
-            Some(pause) if is_other_at_work && pause < LONG_PAUSE => Some(2 * pause),
-            Some(pause) if is_other_at_work => Some(pause),
-            _ => None,
-        };
+        if let Some(pause) = self.pause
+            && pause < LONG_PAUSE
+        {
+            self.pause = Some(2 * pause);
+        }
     }
 }
 

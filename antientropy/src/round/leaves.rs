@@ -1,4 +1,7 @@
-//! Groups of digests, and the leaves that differ.
+//! The parts of a Merkle tree in which two nodes differ, and the functions with which a round collects them.
+//!
+//! A round asks for digests in [`Group`]s, and compares them with its own. It notes the XOR of two unequal digests as
+//! their *difference*. In the end, it joins the leaves that differ into [`Span`]s, whose rows are then repaired.
 
 use std::collections::VecDeque;
 
@@ -14,36 +17,67 @@ pub(super) struct Leaf {
     pub(super) difference: u64,
 }
 
-/// Takes as many groups as one question can contain.
+/// A tree node at any depth whose digests differ.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct DifferingNode {
+    /// The position of the node within its level.
+    pub(super) index: u32,
+    pub(super) difference: u64,
+}
+
+impl DifferingNode {
+    /// Converts a node of the lowest level.
+    pub(super) fn into_leaf(self, partition: PartitionId) -> Leaf {
+        Leaf { partition, index: self.index, difference: self.difference }
+    }
+}
+
+/// Takes as many groups from the front of the queue as one question can contain.
 pub(super) fn take_groups(groups: &mut VecDeque<Group>) -> Vec<Group> {
-    let (mut taken, mut count) = (Vec::new(), 0);
-    while count < super::QUESTION_DIGESTS_MAX
+    let mut taken = Vec::new();
+    let mut digest_count = 0;
+
+    while digest_count < super::QUESTION_DIGESTS_MAX
         && let Some(group) = groups.pop_front()
     {
-        count += group.nodes.len() << group.below;
+        digest_count += group.nodes.len() << group.below;
         taken.push(group);
     }
+
     taken
 }
 
-/// The nodes whose digests differ, at the depth of the digests, each with the exclusive-or of the two.
-pub(super) fn differences(group: &Group, ours: &[u64], theirs: &[u8]) -> Vec<(u32, u64)> {
-    let nodes = group.nodes.iter().flat_map(|node| {
+/// Compares this node's digests for a group with the other node's, which are still encoded. The indexes in the result
+/// refer to the level of the digests, which is `group.below` levels under the group's nodes.
+pub(super) fn differences(group: &Group, ours: &[u64], theirs: &[u8]) -> Vec<DifferingNode> {
+    let indexes = group.nodes.iter().flat_map(|node| {
         let first = node << group.below;
         first..first + (1 << group.below)
     });
-    let by = ours.iter().zip(unpacked(theirs)).map(|(ours, theirs)| ours ^ theirs);
-    nodes.zip(by).filter(|(_, by)| *by != 0).collect()
+    let digest_pairs = ours.iter().zip(unpacked(theirs));
+
+    indexes
+        .zip(digest_pairs)
+        .map(|(index, (ours, theirs))| DifferingNode { index, difference: ours ^ theirs })
+        .filter(|node| node.difference != 0)
+        .collect()
 }
 
-/// Joins adjacent leaves to spans.
+/// Joins adjacent leaves into spans. The leaves must be sorted.
 pub(super) fn spans(leaves: &[Leaf]) -> VecDeque<Span> {
     let mut spans: VecDeque<Span> = VecDeque::new();
-    for &Leaf { partition, index: at, .. } in leaves {
+
+    for &Leaf { partition, index, .. } in leaves {
         match spans.back_mut() {
-            Some(span) if span.partition == partition && span.last + 1 == at => span.last = at,
-            _ => spans.push_back(Span { partition, first: at, last: at }),
+            Some(span) if span.partition == partition && span.last + 1 == index => span.last = index,
+            _ => spans.push_back(Span { partition, first: index, last: index }),
         }
     }
+
     spans
+}
+
+/// A hash of the differences, by which the schedule recognises that two rounds have found the same ones.
+pub(super) fn fingerprint(leaves: &[Leaf]) -> u64 {
+    leaves.iter().fold(0, |hash: u64, leaf| hash.rotate_left(1) ^ leaf.difference ^ u64::from(leaf.partition.0))
 }

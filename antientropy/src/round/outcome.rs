@@ -1,4 +1,7 @@
-//! What a round leaves behind.
+//! The result of an anti-entropy round.
+//!
+//! A round ends by returning a [`RoundOutcome`]. The schedule uses it to decide when the two nodes compare again, and
+//! passes the [`PairState`] in it to their next round.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +11,9 @@ use rondo_storage::store::PartitionSyncStatus;
 /// What a round passes on to the next round of the same pair.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PairState {
-    /// Differences of roots that come only from keys that one of the two nodes does not own, because their bucket has a
-    /// smaller N. Such a difference is ignored as long as it stays exactly the same.
+    /// The partitions whose Merkle roots differ only because of keys that one of the two nodes does not store, as in a
+    /// bucket with a smaller N. The value is the XOR of the two roots. Rounds ignore the partition for as long as that
+    /// value stays exactly the same.
     pub explained: BTreeMap<PartitionId, u64>,
     /// The partition with which the next round begins, so that every partition gets its turn.
     pub next: Option<PartitionId>,

@@ -1,0 +1,184 @@
+//! The middle of a round: finds the Merkle leaves that differ between the two nodes, and confirms that they do.
+//!
+//! The descent asks the other node for the digests a few levels below each tree node that differs, until it reaches the
+//! leaves. The *frontier* is the queue of the groups of tree nodes that are still to be asked for.
+//!
+//! A write that has reached only one of the two nodes so far also makes a leaf differ, but needs no repair (A4). So an
+//! ordinary round pauses, and compares the leaves again by their *difference*, the XOR of the two digests. A leaf with
+//! the same difference as before is repaired. A leaf with another difference is checked again after a further pause.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use rondo_ring::PartitionId;
+
+use super::leaves::{DifferingNode, differences, take_groups};
+use super::{Action, LEAVES_MAX, LEVELS, QUESTION_DIGESTS_MAX, Round, RoundPurpose, RoundState};
+use crate::compare::{Pair, digests};
+use crate::question::{Group, Question};
+
+/// Maximum number of tree nodes in a group. The digests below them take 32 KiB.
+const GROUP_NODES_MAX: usize = 64;
+/// Maximum number of checks of a leaf whose difference keeps changing. After that it is repaired anyway. Otherwise a
+/// key that is written all the time could hide a lost write in the same leaf forever.
+const CHECKS_MAX: u32 = 3;
+
+impl Round {
+    /// Begins the descent by asking for the roots themselves, in a round that has not compared them yet.
+    pub(super) fn descend_from_roots(&mut self, partitions: Vec<PartitionId>, pair: &Pair<'_>) -> Action {
+        let root = |partition| Group { partition, depth: 0, below: 0, nodes: vec![0] };
+        let frontier = partitions.into_iter().map(root).collect();
+        self.descend(frontier, pair)
+    }
+
+    /// Asks for the next groups of the frontier, or ends the descent if there are none.
+    pub(super) fn descend(&mut self, mut frontier: VecDeque<Group>, pair: &Pair<'_>) -> Action {
+        if self.leaves.len() >= LEAVES_MAX {
+            self.partial.extend(frontier.drain(..).map(|group| group.partition));
+        }
+
+        let asked = take_groups(&mut frontier);
+        if asked.is_empty() {
+            return self.wait_or_repair(pair);
+        }
+
+        let question = Question::Digests(asked.clone());
+        self.state = RoundState::Descending { asked, frontier };
+        Action::Ask(question)
+    }
+
+    /// Takes the other node's digests. Leaves that differ are collected, and other tree nodes join the frontier.
+    pub(super) fn on_digests(
+        &mut self,
+        asked: &[Group],
+        mut frontier: VecDeque<Group>,
+        theirs: &[Option<Bytes>],
+        pair: &Pair<'_>,
+    ) -> Action {
+        for (group, differing) in self.compare_digests(asked, theirs, pair) {
+            let partition = group.partition;
+            let depth = group.depth + group.below;
+
+            if depth == self.height {
+                self.leaves.extend(differing.into_iter().map(|node| node.into_leaf(partition)));
+                continue;
+            }
+
+            let below = LEVELS.min(self.height - depth);
+            let indexes: Vec<u32> = differing.into_iter().map(|node| node.index).collect();
+            for nodes in indexes.chunks(GROUP_NODES_MAX) {
+                frontier.push_back(Group { partition, depth, below, nodes: nodes.to_vec() });
+            }
+        }
+
+        self.descend(frontier, pair)
+    }
+
+    /// Returns the tree nodes that differ, for each group that can be compared. The partition of any other group is
+    /// noted in `partial`, for example while either node is rebuilding its tree.
+    fn compare_digests<'g>(
+        &mut self,
+        asked: &'g [Group],
+        theirs: &[Option<Bytes>],
+        pair: &Pair<'_>,
+    ) -> Vec<(&'g Group, Vec<DifferingNode>)> {
+        let mut compared = Vec::with_capacity(asked.len());
+
+        for (group, theirs) in asked.iter().zip(theirs) {
+            if let Some(ours) = digests(pair.store, group)
+                && let Some(theirs) = theirs
+                && theirs.len() == size_of_val(&ours[..])
+            {
+                let differing = differences(group, &ours, theirs);
+                if !self.is_explained(group, &differing) {
+                    compared.push((group, differing));
+                }
+            } else {
+                self.partial.insert(group.partition);
+            }
+        }
+
+        compared
+    }
+
+    /// Whether the group is a root, and an earlier round has traced its difference to keys that the nodes do not share.
+    fn is_explained(&self, group: &Group, differing: &[DifferingNode]) -> bool {
+        let is_root = group.depth + group.below == 0;
+        let [node] = differing else { return false };
+
+        is_root && self.outcome.pair_state.explained.get(&group.partition) == Some(&node.difference)
+    }
+
+    /// Pauses before the next check of the differing leaves, or begins the repair if no check is needed.
+    fn wait_or_repair(&mut self, pair: &Pair<'_>) -> Action {
+        if let RoundPurpose::Complete { .. } | RoundPurpose::Push(_) = self.purpose {
+            return self.repair_all(pair);
+        }
+        if self.leaves.is_empty() {
+            return self.repair_persistent(pair);
+        }
+
+        self.leaves.sort_unstable();
+        self.state = RoundState::Waiting;
+        Action::Wait(self.options.confirm_after())
+    }
+
+    /// Begins a check of the differing leaves, after the pause.
+    pub(super) fn check_again(&mut self, pair: &Pair<'_>) -> Action {
+        self.checks += 1;
+
+        let mut groups = VecDeque::new();
+        for leaves in self.leaves.chunk_by(|a, b| a.partition == b.partition) {
+            let partition = leaves[0].partition;
+            let indexes: Vec<u32> = leaves.iter().map(|leaf| leaf.index).collect();
+
+            for nodes in indexes.chunks(QUESTION_DIGESTS_MAX) {
+                groups.push_back(Group { partition, depth: self.height, below: 0, nodes: nodes.to_vec() });
+            }
+        }
+
+        self.confirm(groups, pair)
+    }
+
+    /// Asks for the next leaves of the current check, or ends the check if none are left.
+    fn confirm(&mut self, mut left: VecDeque<Group>, pair: &Pair<'_>) -> Action {
+        let asked = take_groups(&mut left);
+        if !asked.is_empty() {
+            let question = Question::Digests(asked.clone());
+            self.state = RoundState::Confirming { asked, left };
+            return Action::Ask(question);
+        }
+
+        self.leaves = std::mem::take(&mut self.changing);
+        if self.checks < CHECKS_MAX {
+            return self.wait_or_repair(pair);
+        }
+
+        self.persistent.append(&mut self.leaves);
+        self.repair_persistent(pair)
+    }
+
+    /// Takes the other node's digests for a check. Leaves that no longer differ drop out.
+    pub(super) fn on_confirmation(
+        &mut self,
+        asked: &[Group],
+        left: VecDeque<Group>,
+        theirs: &[Option<Bytes>],
+        pair: &Pair<'_>,
+    ) -> Action {
+        for (group, differing) in self.compare_digests(asked, theirs, pair) {
+            for node in differing {
+                let leaf = node.into_leaf(group.partition);
+                let has_same_difference = self.leaves.binary_search(&leaf).is_ok();
+
+                if has_same_difference {
+                    self.persistent.push(leaf);
+                } else {
+                    self.changing.push(leaf);
+                }
+            }
+        }
+
+        self.confirm(left, pair)
+    }
+}
