@@ -1,4 +1,15 @@
-//! The side of the receiver: it copies a partition from one source.
+//! Copies a partition from one source, on the node that becomes a replica (the *receiver*).
+//!
+//! An `Exchange` drives this state machine, and calls it again after a pause if a step fails. The receiver asks the
+//! source for the following, in this order:
+//! 1. Its **promises**: the consensus rounds that it has promised to the leaders of registers. The receiver takes the
+//!    source's place in their majorities, so it must keep the same promises.
+//! 2. Its **stable context**, so that versions which were replaced long ago do not come back while the rows arrive.
+//! 3. Its **Merkle leaves**, to find the ranges of rows that differ. This is avoided where possible if the source is
+//!    far.
+//! 4. The **rows** in those ranges, page by page.
+//!
+//! Finally, the receiver syncs everything to disk. Only then is the copy from this source complete (A8).
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, PartitionId};
@@ -11,47 +22,55 @@ use crate::compare::{Pair, digests};
 use crate::question::{Answer, Group, Question, RowPage, packed};
 
 /// Copies the rows that differ. While one page is merged, the next one is on its way. After a failure, the same page is
-/// merged or asked for again.
+/// merged or requested again.
 #[derive(Debug)]
 pub(super) struct Copying {
     partition: PartitionId,
+    /// The topology in which the copy began. The source answers only once it has installed it.
     since: Epoch,
     /// Whether this is the last source of the partition.
     is_last: bool,
-    /// Whether this node knows what the source has seen.
-    knows_seen: bool,
-    /// Whether this node has made the promises of the source, whose place it takes.
-    knows_rounds: bool,
-    /// These promises, and the store's generation in which they were queued.
-    promises: Option<(Vec<Round>, u64)>,
-    /// Whether the roots are compared before the leaves, which a far source should not send for nothing.
+    /// Whether step 1 is done.
+    has_promises: bool,
+    /// Whether step 2 is done.
+    has_stable_context: bool,
+    queued_promises: Option<QueuedPromises>,
+    /// Whether the next question is for the root, so that a far source need not send leaves that are all equal.
     compares_roots: bool,
-    /// What is left to ask for. `None` before the trees are compared.
-    pub(super) left: Option<Pass>,
+    /// The rows that are still to be requested. `None` until the trees are compared.
+    pub(super) remaining: Option<Pass>,
     /// The page that is being merged.
     rows: Vec<(Bytes, Bytes)>,
-    /// Whether that has failed. A full disk can refuse it for days, so the next page is not fetched with each attempt.
-    is_refused: bool,
+    /// Whether merging that page has failed. A full disk can refuse it for days, so the next page is not fetched with
+    /// each attempt.
+    has_merge_failed: bool,
+    /// Whether the outstanding action includes a question.
     is_asking: bool,
-    /// The size of the pages that have arrived.
+    /// The size of the pages that have arrived since the exchange last collected this number.
     pub(super) bytes: u64,
+}
+
+/// The source's promises, which this node has queued for its disk.
+#[derive(Debug)]
+struct QueuedPromises {
+    rounds: Vec<Round>,
+    /// The store's generation at the time. If it has changed since, the write may have been lost.
+    generation: u64,
 }
 
 impl Copying {
     pub(super) fn new(partition: PartitionId, since: Epoch, is_last: bool) -> Self {
-        let (left, rows) = (None, Vec::new());
-        let (knows_seen, knows_rounds) = (false, false);
         Self {
             partition,
             since,
             is_last,
-            knows_seen,
-            knows_rounds,
-            promises: None,
+            has_promises: false,
+            has_stable_context: false,
+            queued_promises: None,
             compares_roots: false,
-            left,
-            rows,
-            is_refused: false,
+            remaining: None,
+            rows: Vec::new(),
+            has_merge_failed: false,
             is_asking: false,
             bytes: 0,
         }
@@ -59,126 +78,172 @@ impl Copying {
 
     pub(super) fn step(&mut self, event: Event, pair: &Pair<'_>) -> Result<Action, Obstacle> {
         match event {
-            Event::Continue => {}
-            // An answer that arrived meanwhile is asked for again, so that at most two pages are in memory.
-            Event::Moved { merged: false, .. } => {
-                self.is_refused = !self.rows.is_empty();
-                return Err(Obstacle::Disk);
-            }
-            Event::Synced(false) => return Err(Obstacle::Disk),
+            Event::Continue => Ok(self.next_action(pair)),
             Event::Moved { answer, merged: true } => {
-                self.is_refused = false;
+                self.has_merge_failed = false;
                 self.rows.clear();
                 if self.is_asking {
-                    self.take(answer, pair)?;
+                    self.on_answer(answer, pair)?;
                 }
+                Ok(self.next_action(pair))
             }
-            Event::Synced(true) => {
-                // The write of the promises reports no result. It may be among those that have failed since.
-                if let Some((rounds, _)) = self.promises.clone().filter(|(_, then)| *then != pair.store.generation()) {
-                    return self.promise(rounds, pair).map(|()| Action::Sync);
-                }
-                if self.is_last {
-                    pair.store.stability().accept_copies(&[self.partition]);
-                }
-                return Ok(Action::Finish);
+            // Any answer is dropped and requested again later, so that at most two pages are in memory.
+            Event::Moved { merged: false, .. } => {
+                self.has_merge_failed = !self.rows.is_empty();
+                Err(Obstacle::Disk)
             }
+            Event::Synced(true) => self.on_synced(pair),
+            Event::Synced(false) => Err(Obstacle::Disk),
         }
-        Ok(self.next(pair))
     }
 
-    fn next(&mut self, pair: &Pair<'_>) -> Action {
-        let question = if self.is_refused { None } else { self.question(pair) };
+    fn on_synced(&mut self, pair: &Pair<'_>) -> Result<Action, Obstacle> {
+        // The write of the promises reports no result. If any write has failed since, they are written and synced
+        // again.
+        if let Some(promises) = &self.queued_promises
+            && promises.generation != pair.store.generation()
+        {
+            self.queue_promises(promises.rounds.clone(), pair)?;
+            return Ok(Action::Sync);
+        }
+
+        // After the last source, this node has everything that the sources' stable contexts cover.
+        if self.is_last {
+            pair.store.stability().accept_copies(&[self.partition]);
+        }
+
+        Ok(Action::Finish)
+    }
+
+    fn next_action(&mut self, pair: &Pair<'_>) -> Action {
+        let question = if self.has_merge_failed { None } else { self.next_question(pair) };
         self.is_asking = question.is_some();
+
         if question.is_none() && self.rows.is_empty() {
-            assert!(self.knows_rounds && self.knows_seen, "A8: a copy includes the promises and the stable context");
+            assert!(
+                self.has_promises && self.has_stable_context,
+                "A8: a copy includes the promises and the stable context"
+            );
             return Action::Sync;
         }
+
         Action::Move { question, rows: self.rows.clone() }
     }
 
-    fn question(&self, pair: &Pair<'_>) -> Option<Question> {
+    /// The next question for the source, or `None` if everything has been requested.
+    fn next_question(&self, pair: &Pair<'_>) -> Option<Question> {
+        let partition = self.partition;
         let since = self.since;
-        // The promises come first. A source that is being refilled answers that question with `Recovering`, but the next
-        // one with an empty context.
-        if !self.knows_rounds {
-            return Some(Question::Rounds { partition: self.partition, since });
+
+        // The promises must come first. A source that is being refilled answers this question with `Recovering`,
+        // whereas it would answer the next one with an empty context.
+        if !self.has_promises {
+            return Some(Question::Rounds { partition, since });
         }
-        if !self.knows_seen {
-            let (partitions, replication) = (vec![self.partition], pair.replication);
-            return Some(Question::StableContexts { partitions, replication });
+        if !self.has_stable_context {
+            return Some(Question::StableContexts { partitions: vec![partition], replication: pair.replication });
         }
+
+        // This question names no topology, but the answer about the promises has shown that it is installed (A8).
         if self.compares_roots {
-            // The answer about the promises has shown that the source has installed the topology (A8).
             return Some(Question::Digests(vec![self.root()]));
         }
-        let Some(left) = &self.left else { return Some(Question::Leaves { partition: self.partition, since }) };
-        let (spans, after) = left.next_page();
-        (!left.is_over()).then_some(Question::Rows { spans, after, since })
+
+        let Some(remaining) = &self.remaining else { return Some(Question::Leaves { partition, since }) };
+        if remaining.is_over() {
+            return None;
+        }
+
+        let (spans, after) = remaining.next_page();
+        Some(Question::Rows { spans, after, since })
     }
 
-    fn take(&mut self, answer: Option<Answer>, pair: &Pair<'_>) -> Result<(), Obstacle> {
-        match (&mut self.left, answer) {
-            (None, Some(Answer::StableContexts(contexts))) if !self.knows_seen && contexts.len() == 1 => {
-                // What was replaced must not come back while the rows arrive.
+    fn on_answer(&mut self, answer: Option<Answer>, pair: &Pair<'_>) -> Result<(), Obstacle> {
+        match answer {
+            None => Err(Obstacle::NoAnswer),
+            Some(Answer::NotInstalled) => Err(Obstacle::NotInstalled),
+            Some(Answer::Recovering) => {
+                // The source may have lacked rows in the earlier pages too, and its refill also brings it promises and
+                // a context. So the copy begins again.
+                self.remaining = None;
+                self.has_promises = false;
+                self.has_stable_context = false;
+                Err(Obstacle::Recovering)
+            }
+            Some(Answer::Rows(page)) => self.on_page(page, pair),
+            Some(answer) if self.remaining.is_none() => self.on_answer_before_rows(answer, pair),
+            Some(_) => Err(Obstacle::NoAnswer),
+        }
+    }
+
+    /// Takes the answer to one of the steps 1 to 3.
+    fn on_answer_before_rows(&mut self, answer: Answer, pair: &Pair<'_>) -> Result<(), Obstacle> {
+        match answer {
+            Answer::Rounds(rounds) if !self.has_promises => {
+                self.queue_promises(rounds, pair)?;
+                self.has_promises = true;
+            }
+            Answer::StableContexts(contexts) if !self.has_stable_context && contexts.len() == 1 => {
                 pair.store.stability().expect_copy(self.partition, &contexts[0]);
-                self.knows_seen = true;
+                self.has_stable_context = true;
+
                 if pair.view.is_far(pair.peer) {
                     self.avoid_leaves(pair);
                 }
             }
-            (None, Some(Answer::Rounds(rounds))) if !self.knows_rounds => {
-                self.promise(rounds, pair)?;
-                self.knows_rounds = true;
-            }
-            (None, Some(Answer::Digests(roots))) if self.compares_roots && roots.len() == 1 => {
-                let ours = digests(pair.store, &self.root()).map(|root| packed(&root));
-                self.left = (ours.is_some() && ours == roots[0]).then(Pass::empty);
+            Answer::Digests(roots) if self.compares_roots && roots.len() == 1 => {
                 self.compares_roots = false;
-            }
-            (left @ None, Some(Answer::Digests(leaves)))
-                if self.knows_rounds && self.knows_seen && leaves.len() == 1 =>
-            {
-                *left = Some(Pass::new(pair.store, self.partition, leaves[0].as_ref()));
-            }
-            (Some(left), Some(Answer::Rows(page))) => {
-                if !left.advance(&page) {
-                    return Err(Obstacle::NoAnswer);
+
+                // If the roots are equal, there is nothing to copy. Otherwise the leaves are requested next.
+                let our_root = digests(pair.store, &self.root()).map(|root| packed(&root));
+                if our_root.is_some() && our_root == roots[0] {
+                    self.remaining = Some(Pass::empty());
                 }
-                self.take_rows(page, pair);
             }
-            (_, Some(Answer::NotInstalled)) => return Err(Obstacle::NotInstalled),
-            (left, Some(Answer::Recovering)) => {
-                // The source may have lacked rows in the pages before, too. Its refill also brings promises and a context.
-                (*left, self.knows_rounds, self.knows_seen) = (None, false, false);
-                return Err(Obstacle::Recovering);
+            Answer::Digests(leaves) if self.has_promises && self.has_stable_context && leaves.len() == 1 => {
+                self.remaining = Some(Pass::new(pair.store, self.partition, leaves[0].as_ref()));
             }
             _ => return Err(Obstacle::NoAnswer),
         }
+
         Ok(())
     }
 
-    /// An empty node asks for all rows. Any other has mostly got them from an earlier source.
+    /// Tries to save a far source from sending its leaves. A node without rows simply asks for all of them. A node with
+    /// rows has usually got them from an earlier source, so the roots are likely to be equal.
     fn avoid_leaves(&mut self, pair: &Pair<'_>) {
-        self.compares_roots = pair.store.merkle().root(self.partition).is_some_and(|root| root != 0);
-        self.left = (!self.compares_roots).then(|| Pass::new(pair.store, self.partition, None));
+        let has_rows = pair.store.merkle().root(self.partition).is_some_and(|root| root != 0);
+        self.compares_roots = has_rows;
+
+        if !has_rows {
+            self.remaining = Some(Pass::new(pair.store, self.partition, None));
+        }
     }
 
+    /// The request for the root of the partition's tree.
     fn root(&self) -> Group {
         Group { partition: self.partition, depth: 0, below: 0, nodes: vec![0] }
     }
 
-    fn promise(&mut self, rounds: Vec<Round>, pair: &Pair<'_>) -> Result<(), Obstacle> {
+    fn queue_promises(&mut self, rounds: Vec<Round>, pair: &Pair<'_>) -> Result<(), Obstacle> {
         let generation = pair.store.generation();
         pair.store.registers().take_over_promises(self.partition, &rounds).map_err(|_| Obstacle::Disk)?;
-        self.promises = Some((rounds, generation));
+
+        self.queued_promises = Some(QueuedPromises { rounds, generation });
         Ok(())
     }
 
-    fn take_rows(&mut self, page: RowPage, pair: &Pair<'_>) {
+    /// Takes a page of rows, which the next action merges.
+    fn on_page(&mut self, page: RowPage, pair: &Pair<'_>) -> Result<(), Obstacle> {
+        let Some(remaining) = &mut self.remaining else { return Err(Obstacle::NoAnswer) };
+        if !remaining.advance(&page) {
+            return Err(Obstacle::NoAnswer);
+        }
+
         self.rows = page.rows;
         self.rows.retain(|(row, _)| is_row_of(pair, self.partition, row));
         self.bytes += self.page_bytes();
+        Ok(())
     }
 
     /// The size of the page that has arrived, and is not merged yet.

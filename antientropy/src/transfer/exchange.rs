@@ -1,4 +1,11 @@
-//! Moves the rows of one partition from one node to another, page by page.
+//! Moves the rows of one partition between this node and one other, page by page.
+//!
+//! An [`Exchange`] either *copies* a partition to this node, which becomes a replica (`copying.rs`), or *leaves* a
+//! partition by sending a replica the rows that it lacks (`leaving.rs`). The server gets the exchange from
+//! `Transfers::next`, and calls [`Exchange::step`] with the result of each action.
+//!
+//! This file has what both kinds share. They end as soon as the topology no longer calls for them. After a failure, a
+//! copy waits and retries, whereas leaving ends and is scheduled again later.
 
 use std::time::Duration;
 
@@ -10,12 +17,13 @@ use rondo_storage::Key;
 
 use super::copying::Copying;
 use super::leaving::Leaving;
+use super::pass::Pass;
 use super::progress::Obstacle;
 use crate::compare::Pair;
 use crate::question::{Answer, Question};
 
-/// How long a copy waits after its first failure. Then it repeats what has failed. Usually the source is only about to install
-/// the topology, which the receiver has got a moment earlier.
+/// How long a copy waits after its first failure, before it retries. Usually the source is just about to install the
+/// topology, which the receiver got a moment earlier.
 const RETRY_AFTER_MIN: Duration = Duration::from_millis(20);
 /// The pause doubles with each failure, up to this time.
 const RETRY_AFTER_MAX: Duration = Duration::from_millis(500);
@@ -55,9 +63,9 @@ pub enum Action {
     Finish,
 }
 
-/// How an exchange stands.
+/// How far an exchange has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum ExchangeStatus {
     Running,
     /// All rows have arrived, and wait for [`Action::Sync`].
     Syncing,
@@ -78,9 +86,10 @@ enum Purpose {
 pub struct Exchange {
     pub(super) partition: PartitionId,
     pub(super) peer: NodeId,
+    /// The topology in which the partition's current phase began.
     pub(super) since: Epoch,
     purpose: Purpose,
-    pub(super) outcome: Outcome,
+    pub(super) status: ExchangeStatus,
     pub(super) obstacle: Option<Obstacle>,
     /// The share that is done, from 0 to 1.
     pub(super) share: f64,
@@ -94,15 +103,22 @@ impl Exchange {
         Self::new(partition, source, since, Purpose::Copy(Copying::new(partition, since, is_last)))
     }
 
-    /// Sends a replica what that one lacks.
+    /// Sends a replica the rows that it lacks.
     pub(super) fn leave(partition: PartitionId, replica: NodeId, since: Epoch) -> Self {
         Self::new(partition, replica, since, Purpose::Leave(Leaving::new(partition, since)))
     }
 
     fn new(partition: PartitionId, peer: NodeId, since: Epoch, purpose: Purpose) -> Self {
-        let outcome = Outcome::Running;
-        let backoff = Backoff::new(RETRY_AFTER_MIN, RETRY_AFTER_MAX);
-        Self { partition, peer, since, purpose, outcome, obstacle: None, share: 0.0, backoff }
+        Self {
+            partition,
+            peer,
+            since,
+            purpose,
+            status: ExchangeStatus::Running,
+            obstacle: None,
+            share: 0.0,
+            backoff: Backoff::new(RETRY_AFTER_MIN, RETRY_AFTER_MAX),
+        }
     }
 
     /// The partition whose rows move, and the topology in which it began to move.
@@ -115,40 +131,70 @@ impl Exchange {
         self.peer
     }
 
-    /// Takes an event and returns the next action. Reads from the disk. `pair` must have the present view: the exchange
-    /// ends when the partition has moved on.
+    /// Takes an event and returns the next action. Reads from the disk. `pair` must have the current view, so that the
+    /// exchange ends when the partition has moved on.
     pub fn step(&mut self, event: Event, pair: &Pair<'_>) -> Action {
-        // What has failed is only tried again. It is not known to work before the next event.
-        let obstacle = self.obstacle.filter(|_| event == Event::Continue);
-        let (next, left) = match &mut self.purpose {
-            Purpose::Copy(copying) => (copying.step(event, pair), &copying.left),
-            Purpose::Leave(leaving) => (leaving.step(event, pair), &leaving.left),
+        // The end of a pause only begins a retry. The obstacle remains until the result of the retry is known.
+        if event != Event::Continue {
+            self.obstacle = None;
+        }
+
+        let result = match &mut self.purpose {
+            Purpose::Copy(copying) => copying.step(event, pair),
+            Purpose::Leave(leaving) => leaving.step(event, pair),
         };
-        self.share = left.as_ref().map_or(0.0, |left| left.share(pair.store));
-        self.obstacle = next.as_ref().err().copied().or(obstacle);
-        let action = match next {
-            _ if !self.is_due(pair) => None,
-            Ok(action) => Some(action),
-            Err(_) => self.is_copy().then(|| Action::Wait(self.backoff.next_pause())),
+        self.share = self.remaining().map_or(0.0, |remaining| remaining.share(pair.store));
+        if let Err(obstacle) = result {
+            self.obstacle = Some(obstacle);
+        }
+
+        if !self.is_still_needed(pair) {
+            return self.fail();
+        }
+
+        let action = match result {
+            Ok(action) => action,
+            Err(_) if self.is_copy() => Action::Wait(self.backoff.next_pause()),
+            Err(_) => return self.fail(),
         };
-        self.outcome = match action {
-            None => Outcome::Failed,
-            Some(Action::Finish) => Outcome::Succeeded,
-            Some(Action::Sync) => Outcome::Syncing,
-            Some(_) => Outcome::Running,
+
+        self.status = match action {
+            Action::Move { .. } | Action::Wait(_) => ExchangeStatus::Running,
+            Action::Sync => ExchangeStatus::Syncing,
+            Action::Finish => ExchangeStatus::Succeeded,
         };
-        action.unwrap_or(Action::Finish)
+        action
     }
 
-    /// Whether the partition is where it was when the exchange began, and the other node still a source.
-    fn is_due(&self, pair: &Pair<'_>) -> bool {
-        let (view, partition) = (pair.view, self.partition);
-        let placement = view.placement_of(partition, pair.n_max);
-        let is_source = |handover: Handover| handover.receiver == view.this() && handover.sources.contains(&self.peer);
-        match self.is_copy() {
-            true => placement.since == self.since && view.topology().handovers(partition).into_iter().any(is_source),
-            false => !placement.takes_writes(view.this()),
+    fn fail(&mut self) -> Action {
+        self.status = ExchangeStatus::Failed;
+        Action::Finish
+    }
+
+    /// The rows that are still to be moved. `None` until the trees are compared.
+    fn remaining(&self) -> Option<&Pass> {
+        match &self.purpose {
+            Purpose::Copy(copying) => copying.remaining.as_ref(),
+            Purpose::Leave(leaving) => leaving.remaining.as_ref(),
         }
+    }
+
+    /// Whether the current topology still calls for this exchange.
+    fn is_still_needed(&self, pair: &Pair<'_>) -> bool {
+        let this = pair.view.this();
+        let placement = pair.view.placement_of(self.partition, pair.n_max);
+
+        // Leaving ends if this node has become a replica again.
+        if !self.is_copy() {
+            return !placement.takes_writes(this);
+        }
+
+        // A copy ends if the partition has entered another phase, or if the peer is no longer a source.
+        if placement.since != self.since {
+            return false;
+        }
+        let is_from_peer = |handover: Handover| handover.receiver == this && handover.sources.contains(&self.peer);
+        pair.view.topology().handovers(self.partition).into_iter().any(is_from_peer)
     }
 
     /// The number of bytes that have arrived since the last call.

@@ -1,78 +1,107 @@
-//! A partition that this node does not own, and whose rows it still has: which replicas must get them before they are removed.
+//! Tracks a *leftover*: a partition that this node no longer owns, but of which it still has rows.
+//!
+//! The rows may be removed only after a replica has everything in them (A9). [`Leftover`] chooses the replica for the
+//! next exchange, and notes when enough replicas have the rows. `Transfers` then has them removed.
+//!
+//! Usually one replica is enough, because the replicas have copied the partition. The exception is a node that the
+//! cluster has *forgotten*: it joined only in a branch of the topology that was later discarded (G26). No replica has
+//! copied from such a node, and a register that only one replica has counts as never decided. So all replicas must get
+//! its rows.
 
 use std::time::Duration;
 
 use rondo_ring::topology::{Placement, Role};
 use rondo_ring::{Epoch, Liveness, NodeId, PartitionId, View};
 
-use super::exchange::{Exchange, Outcome};
+use super::exchange::{Exchange, ExchangeStatus};
 use super::progress::{Obstacle, PartitionProgress};
 
-/// How long a partition rests after no replica could take its rows.
+/// The pause after an exchange in which the replica could not take the rows.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum LeftoverStage {
     /// From this time on, the rows can be compared with those of a replica.
     Due(Duration),
+    /// An exchange with a replica is running.
     Comparing,
-    /// The replicas have all rows.
+    /// The replicas have all rows, so the rows can be removed here.
     Compared,
 }
 
 #[derive(Debug)]
 pub(super) struct Leftover {
+    /// The topology that a replica must have installed before it takes the rows.
     pub(super) since: Epoch,
-    pub(super) stage: Stage,
+    pub(super) stage: LeftoverStage,
     /// The replicas to which the rows can go, the best first.
     replicas: Vec<NodeId>,
-    /// Whether all of them must get the rows. Usually they have copied the partition, so one is enough. But no one has copied
-    /// from a member that the cluster has forgotten (G26), and a register that only one replica has counts as never decided.
+    /// Whether all replicas must get the rows, because the cluster has forgotten this node.
     needs_all: bool,
     /// The replicas that have all rows.
     served: Vec<NodeId>,
+    /// The share of the current exchange that is done, from 0 to 1.
     share: f64,
     obstacle: Option<Obstacle>,
 }
 
 impl Leftover {
     pub(super) fn new(since: Epoch) -> Self {
-        let (stage, replicas, served) = (Stage::Due(Duration::ZERO), Vec::new(), Vec::new());
-        Self { since, stage, replicas, needs_all: false, served, share: 0.0, obstacle: None }
+        Self {
+            since,
+            stage: LeftoverStage::Due(Duration::ZERO),
+            replicas: Vec::new(),
+            needs_all: false,
+            served: Vec::new(),
+            share: 0.0,
+            obstacle: None,
+        }
     }
 
-    /// Takes the present replicas. They keep their order, because the first one owns the keys of every bucket.
+    /// Takes the current replicas. They keep their order, because the first one owns the keys of every bucket.
     pub(super) fn follow(&mut self, view: &View, placement: &Placement<'_>) {
+        let topology = view.topology();
         let is_down = |replica: &NodeId| view.liveness(*replica) == Liveness::Down;
-        self.needs_all = view.topology().is_stranger(view.this());
+
+        self.needs_all = topology.is_stranger(view.this());
         self.replicas = placement.read_set().to_vec();
+
         if self.needs_all {
+            // Both sets of replicas in a move need the rows. Those that are down are served last, unless they are lost.
             self.replicas.extend(placement.other_replicas());
-            self.replicas
-                .retain(|replica| view.topology().member(*replica).is_some_and(|member| member.role != Role::Lost));
+            self.replicas.retain(|replica| topology.member(*replica).is_some_and(|member| member.role != Role::Lost));
             self.replicas.sort_by_key(is_down);
         } else {
             self.replicas.retain(|replica| !is_down(replica));
         }
     }
 
-    /// The replica for the next comparison. If the only ones that lacked the rows are gone, any other one ends the handover.
+    /// The replica for the next exchange: one that must still be served, or else the first. So even if the last
+    /// unserved replicas have left the cluster, there is one more exchange, whose success lets the rows be removed.
     pub(super) fn replica(&self) -> Option<NodeId> {
         self.unserved().or(self.replicas.first().copied())
     }
 
+    /// If all replicas must get the rows, the first one that does not have them yet.
     fn unserved(&self) -> Option<NodeId> {
-        self.replicas.iter().copied().find(|replica| self.needs_all && !self.served.contains(replica))
+        if !self.needs_all {
+            return None;
+        }
+
+        self.replicas.iter().copied().find(|replica| !self.served.contains(replica))
     }
 
+    /// Notes the state of the running exchange after one of its steps.
     pub(super) fn on_step(&mut self, exchange: &Exchange, now: Duration) {
-        (self.share, self.obstacle) = (exchange.share, exchange.obstacle);
-        self.stage = match exchange.outcome {
-            Outcome::Running | Outcome::Syncing => Stage::Comparing,
-            Outcome::Failed => Stage::Due(now + RETRY_AFTER),
-            Outcome::Succeeded => {
+        self.share = exchange.share;
+        self.obstacle = exchange.obstacle;
+
+        self.stage = match exchange.status {
+            ExchangeStatus::Running | ExchangeStatus::Syncing => LeftoverStage::Comparing,
+            ExchangeStatus::Failed => LeftoverStage::Due(now + RETRY_AFTER),
+            ExchangeStatus::Succeeded => {
                 self.served.push(exchange.peer);
-                if self.unserved().is_some() { Stage::Due(now) } else { Stage::Compared }
+                if self.unserved().is_some() { LeftoverStage::Due(now) } else { LeftoverStage::Compared }
             }
         };
     }

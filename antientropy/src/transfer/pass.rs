@@ -1,4 +1,8 @@
-//! A pass through the rows of a partition, page by page. It leaves out the leaves that are equal on both nodes.
+//! Goes through the rows of a partition page by page, leaving out the Merkle leaves that are equal on both nodes.
+//!
+//! Each leaf covers a range of tokens, and a [`Span`] is a run of adjacent leaves. A [`Pass`] is a cursor over the
+//! spans that differ, and [`read`] reads one page at that cursor. A node that copies a partition keeps the cursor while
+//! its source reads the pages. A node that leaves a partition does both itself.
 
 use std::collections::VecDeque;
 
@@ -12,13 +16,13 @@ use crate::question::{ROWS_MAX, RowPage, SPANS_MAX, Span, VALUES_BYTES_MAX, unpa
 /// Maximum number of scans for one page. The page ends after them, even if it has no rows that are wanted.
 const SCANS_MAX: usize = 64;
 
-/// What is left of a pass.
+/// The part of a partition that is still to be read.
 #[derive(Clone, Debug)]
 pub(super) struct Pass {
     spans: VecDeque<Span>,
     /// The last row that is done in the first span.
     after: Option<Bytes>,
-    /// The number of leaves at the beginning.
+    /// The number of leaves in the spans at the beginning.
     leaves: u64,
 }
 
@@ -33,6 +37,7 @@ impl Pass {
                 VecDeque::from([Span { partition, first: 0, last: leaves as u32 - 1 }])
             }
         };
+
         Self { leaves: spans.iter().map(leaf_count).sum(), spans, after: None }
     }
 
@@ -50,23 +55,29 @@ impl Pass {
         (self.spans.iter().take(SPANS_MAX).copied().collect(), self.after.clone())
     }
 
-    /// Goes on behind a page. Returns false if the page does not fit this pass. Then nothing changes.
+    /// Moves the cursor past a page. Returns false, and changes nothing, if the page does not fit this pass.
     pub(super) fn advance(&mut self, page: &RowPage) -> bool {
-        let finished = page.spans as usize;
-        let fits = finished <= self.spans.len() && (finished > 0 || page.after > self.after);
-        if fits {
-            self.spans.drain(..finished);
-            self.after.clone_from(&page.after);
+        let finished_spans = page.spans as usize;
+        let has_progressed = finished_spans > 0 || page.after > self.after;
+        if finished_spans > self.spans.len() || !has_progressed {
+            return false;
         }
-        fits
+
+        self.spans.drain(..finished_spans);
+        self.after.clone_from(&page.after);
+        true
     }
 
     /// The share of the leaves that is done, from 0 to 1. Tokens are hashes, so this is also the share of the rows.
     pub(super) fn share(&self, store: &Store) -> f64 {
-        let begun = self.spans.front().zip(self.after.as_deref());
-        let done = begun.map_or(0.0, |(span, after)| leaf_count(span) as f64 * share_of(store, span, token_of(after)));
-        let left = self.spans.iter().map(leaf_count).sum::<u64>() as f64 - done;
-        1.0 - left / self.leaves.max(1) as f64
+        let done_in_first_span = match (self.spans.front(), &self.after) {
+            (Some(span), Some(after)) => leaf_count(span) as f64 * share_of(store, span, token_of(after)),
+            _ => 0.0,
+        };
+
+        let leaves_in_spans: u64 = self.spans.iter().map(leaf_count).sum();
+        let leaves_left = leaves_in_spans as f64 - done_in_first_span;
+        1.0 - leaves_left / self.leaves.max(1) as f64
     }
 }
 
@@ -76,29 +87,52 @@ fn leaf_count(span: &Span) -> u64 {
 
 /// The share of the span's tokens up to this one.
 fn share_of(store: &Store, span: &Span, token: Token) -> f64 {
-    let share = |(first, last): (Token, Token)| token.0.saturating_sub(first.0) as f64 / (last.0 - first.0) as f64;
-    tokens_of(store, span).map_or(0.0, share)
+    let Some((first, last)) = tokens_of(store, span) else { return 0.0 };
+    token.0.saturating_sub(first.0) as f64 / (last.0 - first.0) as f64
 }
 
+/// The first and the last token of a span. `None` if the span is not valid.
 fn tokens_of(store: &Store, span: &Span) -> Option<(Token, Token)> {
     let (first, _) = store.merkle().leaf_tokens(span.partition, span.first as usize)?;
     let (_, last) = store.merkle().leaf_tokens(span.partition, span.last as usize)?;
-    (first <= last).then_some((first, last))
+    if first <= last { Some((first, last)) } else { None }
 }
 
-/// Joins the leaves that differ to spans. Leaves that are empty on both nodes cost nothing, so they join the spans
-/// beside them. A copy to an empty node is one span.
+/// The digests of one leaf on the two nodes. An empty leaf has the digest 0.
+struct LeafDigests {
+    index: u32,
+    ours: u64,
+    theirs: u64,
+}
+
+impl LeafDigests {
+    fn differ(&self) -> bool {
+        self.ours != self.theirs
+    }
+
+    /// Whether both nodes have the same rows in the leaf, which a span should therefore not include.
+    fn has_equal_rows(&self) -> bool {
+        self.ours == self.theirs && self.ours != 0
+    }
+}
+
+/// Joins the leaves that differ into spans. Leaves that are empty on both nodes cost nothing to read, so they join the
+/// spans beside them. A copy to an empty node is therefore one span.
 fn differing(partition: PartitionId, ours: &[u64], theirs: &[u8]) -> VecDeque<Span> {
-    let leaves: Vec<(u32, u64, u64)> =
-        (0..).zip(ours).zip(unpacked(theirs)).map(|((index, ours), theirs)| (index, *ours, theirs)).collect();
-    let is_done = |&(_, ours, theirs): &(u32, u64, u64)| ours == theirs && ours != 0;
-    let runs = leaves.chunk_by(|a, b| is_done(a) == is_done(b));
-    let runs = runs.filter(|run| run.iter().any(|(_, ours, theirs)| ours != theirs));
-    runs.map(|run| Span { partition, first: run[0].0, last: run[run.len() - 1].0 }).collect()
+    let mut leaves = Vec::with_capacity(ours.len());
+    for (index, (&ours, theirs)) in (0..).zip(ours.iter().zip(unpacked(theirs))) {
+        leaves.push(LeafDigests { index, ours, theirs });
+    }
+
+    leaves
+        .chunk_by(|a, b| a.has_equal_rows() == b.has_equal_rows())
+        .filter(|run| run.iter().any(LeafDigests::differ))
+        .map(|run| Span { partition, first: run[0].index, last: run[run.len() - 1].index })
+        .collect()
 }
 
-/// Reads the next page of rows in the spans, as far as they are wanted. `after` is in the first span. The page is
-/// as large as `pages` usual ones. Also returns the number of rows that were left out because they are damaged.
+/// Reads the next page of the wanted rows in the spans, beginning after the row `after` in the first span. The page is
+/// as large as `pages` ordinary ones. Also returns the number of rows that were left out because they are damaged.
 pub(crate) fn read(
     store: &Store,
     spans: &[Span],
@@ -106,32 +140,50 @@ pub(crate) fn read(
     pages: usize,
     is_wanted: impl Fn(&[u8]) -> bool,
 ) -> Result<(RowPage, usize), StoreError> {
-    let (rows_max, bytes_max) = (pages * ROWS_MAX, pages * VALUES_BYTES_MAX);
-    let (mut page, mut bytes, mut damaged) = (RowPage { after, ..RowPage::default() }, 0, 0);
+    let rows_max = pages * ROWS_MAX;
+    let bytes_max = pages * VALUES_BYTES_MAX;
+
+    let mut page = RowPage { after, ..RowPage::default() };
+    let mut bytes = 0;
+    let mut damaged = 0;
+
     for _ in 0..SCANS_MAX {
         let Some(span) = spans.get(page.spans as usize) else { break };
         if page.rows.len() >= rows_max || bytes >= bytes_max {
             break;
         }
+
         // A leaf that does not exist has no rows.
-        let last = match tokens_of(store, span) {
-            Some(tokens) => {
-                let after = page.after.as_deref().filter(|after| token_of(after) >= tokens.0);
-                let scan = store.scan_tokens(tokens, after, rows_max - page.rows.len(), bytes_max - bytes)?;
-                damaged += scan.damaged;
-                let rows = scan.rows.into_iter().filter(|(row, _)| is_wanted(row));
-                rows.for_each(|(row, envelope)| {
-                    bytes += row.len() + envelope.len();
-                    page.rows.push((row, envelope));
-                });
-                scan.last.filter(|_| !scan.complete)
-            }
-            None => None,
+        let Some(tokens @ (first_token, _)) = tokens_of(store, span) else {
+            finish_span(&mut page);
+            continue;
         };
-        page.spans += u32::from(last.is_none());
-        page.after = last;
+
+        let after = page.after.as_deref().filter(|after| token_of(after) >= first_token);
+        let scan = store.scan_tokens(tokens, after, rows_max - page.rows.len(), bytes_max - bytes)?;
+        damaged += scan.damaged;
+
+        for (row, envelope) in scan.rows {
+            if is_wanted(&row) {
+                bytes += row.len() + envelope.len();
+                page.rows.push((row, envelope));
+            }
+        }
+
+        if scan.complete || scan.last.is_none() {
+            finish_span(&mut page);
+        } else {
+            page.after = scan.last;
+        }
     }
+
     Ok((page, damaged))
+}
+
+/// Moves the end of a page to the beginning of the next span.
+fn finish_span(page: &mut RowPage) {
+    page.spans += 1;
+    page.after = None;
 }
 
 #[cfg(test)]

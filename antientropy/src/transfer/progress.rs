@@ -1,14 +1,18 @@
-//! The progress of transfers, for operators.
+//! The progress of a node's partition transfers, as shown to operators.
+//!
+//! A node sends its [`Progress`] to the node that asks for it, so these types are part of the wire format. The size of
+//! a partition is not known in advance. The totals are therefore extrapolated from the bytes that have arrived so far,
+//! and from the share of the partitions that those bytes cover.
 
 use std::time::Duration;
 
 use rondo_ring::{NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 
-/// Minimum time between two samples. The rate is that of the last one or two such times.
+/// Minimum time between two samples. The rate is measured over the last one to two such intervals.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Why a partition does not get on at the moment.
+/// Why a partition makes no progress at the moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Obstacle {
     /// The other node does not answer, or cannot.
@@ -32,14 +36,14 @@ pub struct PartitionProgress {
     pub bytes: u64,
     /// The share that is done, from 0 to 1.
     pub share: f64,
-    /// Why it does not get on. `None` if it does.
+    /// Why the partition makes no progress. `None` if it does.
     pub obstacle: Option<Obstacle>,
 }
 
 impl PartitionProgress {
     /// The estimated number of bytes in the end. `None` at the beginning.
     pub fn bytes_expected(&self) -> Option<u64> {
-        (self.share > 0.0).then(|| (self.bytes as f64 / self.share) as u64)
+        if self.share > 0.0 { Some((self.bytes as f64 / self.share) as u64) } else { None }
     }
 }
 
@@ -68,36 +72,56 @@ pub(super) struct Arrived {
     pub(super) bytes: u64,
     /// How many partitions were copied. One that was copied in part counts as its share.
     pub(super) partitions: f64,
-    /// The time and the number of bytes, twice. The first sample is the older one.
-    samples: Option<[(Duration, u64); 2]>,
+    /// The two latest samples, the older one first.
+    samples: Option<[RateSample; 2]>,
+}
+
+/// How many bytes had arrived at some time.
+#[derive(Clone, Copy, Debug)]
+struct RateSample {
+    at: Duration,
+    bytes: u64,
 }
 
 impl Arrived {
     pub(super) fn add(&mut self, bytes: u64, now: Duration) {
-        let [_, last] = *self.samples.get_or_insert([(now, self.bytes); 2]);
+        let first_sample = RateSample { at: now, bytes: self.bytes };
+        let [_, newer] = *self.samples.get_or_insert([first_sample; 2]);
+
         self.bytes += bytes;
-        if now >= last.0 + SAMPLE_INTERVAL {
-            self.samples = Some([last, (now, self.bytes)]);
+        if now >= newer.at + SAMPLE_INTERVAL {
+            self.samples = Some([newer, RateSample { at: now, bytes: self.bytes }]);
         }
     }
 
-    /// Sets the totals. `receiving` and `waiting` are set already.
+    /// Sets the totals of `progress`, whose `receiving` and `waiting` must be set already.
     pub(super) fn estimate(&self, progress: &mut Progress, now: Duration) {
-        let shares = progress.receiving.iter().map(|partition| partition.share);
-        let copied = self.partitions + shares.clone().sum::<f64>();
-        let left = progress.waiting as f64 + shares.map(|share| 1.0 - share).sum::<f64>();
-        let bytes_left = (copied > 0.0).then(|| self.bytes as f64 / copied * left);
         let rate = self.rate(now);
         progress.bytes = self.bytes;
-        progress.bytes_expected = bytes_left.map(|bytes_left| self.bytes + bytes_left as u64);
         progress.bytes_per_second = rate as u64;
+
+        let bytes_left = self.bytes_left(progress);
+        progress.bytes_expected = bytes_left.map(|left| self.bytes + left as u64);
+        // The conversion fails if the rate is 0.
         progress.time_left = bytes_left.and_then(|left| Duration::try_from_secs_f64(left / rate).ok());
     }
 
+    /// Assumes that the remaining partitions are as large as those copied so far. `None` if nothing is copied yet.
+    fn bytes_left(&self, progress: &Progress) -> Option<f64> {
+        let shares_done: f64 = progress.receiving.iter().map(|partition| partition.share).sum();
+        let shares_left: f64 = progress.receiving.iter().map(|partition| 1.0 - partition.share).sum();
+
+        let partitions_done = self.partitions + shares_done;
+        let partitions_left = progress.waiting as f64 + shares_left;
+        if partitions_done > 0.0 { Some(self.bytes as f64 / partitions_done * partitions_left) } else { None }
+    }
+
+    /// The bytes per second since the older sample.
     fn rate(&self, now: Duration) -> f64 {
-        let Some([(since, before), _]) = self.samples else { return 0.0 };
-        let elapsed = now.saturating_sub(since).as_secs_f64();
-        if elapsed > 0.0 { (self.bytes - before) as f64 / elapsed } else { 0.0 }
+        let Some([older, _]) = self.samples else { return 0.0 };
+
+        let elapsed = now.saturating_sub(older.at).as_secs_f64();
+        if elapsed > 0.0 { (self.bytes - older.bytes) as f64 / elapsed } else { 0.0 }
     }
 }
 

@@ -1,97 +1,142 @@
-//! How far the copy of one partition has come, over all of its sources.
+//! Tracks the copy of one partition to this node, over all of its sources.
+//!
+//! A *source* is an old replica whose rows this node needs. Usually there is one. If this node replaces a lost member,
+//! or the number of replicas changes, there are several, and `Transfers` runs one exchange with each in turn.
+//!
+//! *Later sources* are in a region that comes after this node's region in the replica list, so buckets with a small N
+//! do not need them. If one is unreachable, the copy skips them, and the partition is distrusted until a refill has
+//! asked them. Only the buckets with replicas in that region then have to wait (T11).
 
 use rondo_ring::topology::LaterSources;
 use rondo_ring::{Epoch, Liveness, NodeId, PartitionId, View};
 
-use super::exchange::Outcome;
+use super::exchange::ExchangeStatus;
 use super::progress::{Obstacle, PartitionProgress};
+
+/// The "greatest trusted N" of a partition whose reads count for all buckets.
+pub(super) const FULLY_TRUSTED: u8 = u8::MAX;
 
 /// A partition that this node copies.
 #[derive(Debug)]
 pub(super) struct Receiving {
+    /// The topology in which the copy began.
     pub(super) since: Epoch,
-    /// The nodes that it has to be copied from, one after the other. The nearest comes first, and sends nearly all rows.
+    /// The nodes to copy from, one after the other. The nearest comes first, and sends nearly all rows.
     pub(super) sources: Vec<NodeId>,
-    /// The number of sources that are done.
-    pub(super) done: usize,
-    /// How the exchange with the current source stands. `None` before it begins.
-    pub(super) exchange: Option<Outcome>,
-    /// The share of the rows of the current source.
+    /// The number of sources that are done, which is also the index of the current one.
+    pub(super) sources_done: usize,
+    /// The state of the exchange with the current source. `None` before it begins.
+    pub(super) exchange: Option<ExchangeStatus>,
+    /// The share of the current source's rows that is done, from 0 to 1.
     pub(super) share: f64,
+    /// The size of the rows that have arrived from all sources.
     pub(super) bytes: u64,
     /// The part of `bytes` that is not merged yet.
     pub(super) unmerged_bytes: u64,
     pub(super) obstacle: Option<Obstacle>,
-    /// The last of the sources, if the copy can do without them.
+    /// The later sources, if the copy can do without them. They are at the end of `sources`.
     later: Option<LaterSources>,
-    pub(super) rest: Rest,
+    pub(super) later_state: LaterSourcesState,
 }
 
-/// What becomes of the sources in later regions (T11).
+/// How a copy deals with its later sources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rest {
-    /// They are copied like the others.
-    Copied,
-    /// One does not answer, so the partition must be distrusted.
+pub(super) enum LaterSourcesState {
+    /// They are copied from like the other sources, or there are none.
+    Included,
+    /// One of them does not respond, so they are skipped and the partition must be distrusted.
     Skipped,
-    /// It is being distrusted.
+    /// The partition is being distrusted.
     Distrusting,
-    /// A refill asks them.
+    /// The partition is distrusted, and a refill asks them.
     LeftToRefill,
 }
 
 impl Receiving {
-    pub(super) fn has_begun(&self) -> bool {
-        self.exchange.is_some() || self.done > 0 || self.sources.is_empty()
-    }
-
     pub(super) fn new(since: Epoch, mut sources: Vec<NodeId>, later: Option<LaterSources>) -> Self {
-        sources.sort_by_key(|source| later.as_ref().is_some_and(|later| later.nodes.contains(source)));
-        let (exchange, obstacle, rest) = (None, None, Rest::Copied);
-        Self { since, sources, done: 0, exchange, share: 0.0, bytes: 0, unmerged_bytes: 0, obstacle, later, rest }
-    }
+        // The sort is stable, so it only moves the later sources to the end.
+        if let Some(later) = &later {
+            sources.sort_by_key(|source| later.nodes.contains(source));
+        }
 
-    /// Ends the copy if only sources of later regions are left, and the next one is away.
-    pub(super) fn skip_absent(&mut self, view: &View) {
-        let is_later = |source: &NodeId| self.later.as_ref().is_some_and(|later| later.nodes.contains(source));
-        let is_away = |source| view.liveness(source) == Liveness::Down || self.obstacle == Some(Obstacle::NoAnswer);
-        if self.source().filter(is_later).is_some_and(is_away) {
-            (self.done, self.exchange, self.obstacle, self.rest) = (self.sources.len(), None, None, Rest::Skipped);
+        Self {
+            since,
+            sources,
+            sources_done: 0,
+            exchange: None,
+            share: 0.0,
+            bytes: 0,
+            unmerged_bytes: 0,
+            obstacle: None,
+            later,
+            later_state: LaterSourcesState::Included,
         }
     }
 
-    /// Whether the copy is complete. `n_trusted`: the greatest N of the buckets whose reads count in the partition.
+    pub(super) fn has_begun(&self) -> bool {
+        self.exchange.is_some() || self.sources_done > 0 || self.sources.is_empty()
+    }
+
+    /// Ends the copy if only later sources are left, and the next one is unreachable.
+    pub(super) fn skip_absent_sources(&mut self, view: &View) {
+        let Some(source) = self.source() else { return };
+        if !self.later.as_ref().is_some_and(|later| later.nodes.contains(&source)) {
+            return;
+        }
+
+        let is_unreachable = view.liveness(source) == Liveness::Down || self.obstacle == Some(Obstacle::NoAnswer);
+        if is_unreachable {
+            self.sources_done = self.sources.len();
+            self.exchange = None;
+            self.obstacle = None;
+            self.later_state = LaterSourcesState::Skipped;
+        }
+    }
+
+    /// Whether the copy is complete. `n_trusted` is the greatest N of the buckets whose reads count in the partition.
     pub(super) fn is_complete(&self, n_trusted: u8) -> bool {
-        match (self.rest, &self.later) {
-            (Rest::Copied, _) => self.source().is_none() && n_trusted == u8::MAX,
-            (Rest::LeftToRefill, Some(later)) => n_trusted >= later.n_without.get(),
+        match (self.later_state, &self.later) {
+            (LaterSourcesState::Included, _) => self.source().is_none() && n_trusted == FULLY_TRUSTED,
+            // It is enough that the buckets which need no later source are trusted (A8).
+            (LaterSourcesState::LeftToRefill, Some(later)) => n_trusted >= later.n_without.get(),
             _ => false,
         }
     }
 
-    /// The source that is next. `None`: the copy is complete.
+    /// The current source. `None` if all sources are done or skipped.
     pub(super) fn source(&self) -> Option<NodeId> {
-        self.sources.get(self.done).copied()
+        self.sources.get(self.sources_done).copied()
     }
 
-    /// Whether an earlier copy is still this one. If its source is lost before it is complete, the other replicas are the
-    /// sources, and it begins again.
+    /// Whether a copy that was planned for an earlier topology can continue as this one.
     pub(super) fn continues(&self, earlier: &Self) -> bool {
-        let has_same_sources =
-            self.sources.len() == earlier.sources.len() && self.sources.iter().all(|it| earlier.sources.contains(it));
-        self.since == earlier.since && (has_same_sources || earlier.source().is_none())
+        if self.since != earlier.since {
+            return false;
+        }
+
+        // If the source is declared lost before the copy has finished, the other replicas become the sources, and the
+        // copy begins again.
+        let has_same_sources = self.sources.len() == earlier.sources.len()
+            && self.sources.iter().all(|source| earlier.sources.contains(source));
+        let has_finished = earlier.source().is_none();
+        has_same_sources || has_finished
     }
 
-    /// The share of the partition that is here.
+    /// The share of the whole copy that is done, from 0 to 1.
     pub(super) fn share(&self) -> f64 {
         match self.source() {
             None => 1.0,
-            Some(_) => (self.done as f64 + self.share) / self.sources.len() as f64,
+            Some(_) => (self.sources_done as f64 + self.share) / self.sources.len() as f64,
         }
     }
 
     pub(super) fn progress(&self, partition: PartitionId) -> PartitionProgress {
-        let (peer, share) = (self.source(), self.share());
-        PartitionProgress { partition, peer, bytes: self.bytes, share, obstacle: self.obstacle }
+        PartitionProgress {
+            partition,
+            peer: self.source(),
+            bytes: self.bytes,
+            share: self.share(),
+            obstacle: self.obstacle,
+        }
     }
 }

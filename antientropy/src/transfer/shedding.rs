@@ -1,8 +1,16 @@
-//! A node sheds the buckets that it owns no longer, in partitions of which it remains a replica: after it has got a later place
-//! in the order, and after a resize. It also sheds rows that arrive late, or that it has copied for a move that was given up.
+//! Decides when a node *sheds* a partition: it stays a replica, but removes the rows of buckets that it does not own.
 //!
-//! After a restart it repeats this until the voters have ended the resize. It has forgotten its earlier places, and the rows
-//! that had arrived. So it also *checks* every partition once. That is shedding too, but it comes last, and nothing waits for it.
+//! A bucket is stored on the first N nodes of a partition's replica list. So for a node far down the list, the buckets
+//! with a small N are *foreign*. The node can have rows of foreign buckets for three reasons:
+//! - It has moved to a later position in the list.
+//! - A *resize*, which is a change of a bucket's N, has lowered the number of replicas.
+//! - Rows have arrived late, or were copied for a move that was then abandoned.
+//!
+//! After a restart, the node sheds again for a resize that the voters have not ended yet. However, it has forgotten its
+//! earlier positions, and which rows had arrived. So it also *checks* every partition once. A check removes the same
+//! rows, but it has the lowest priority, and nothing waits for it.
+//!
+//! `Transfers` calls [`Shedding::follow`] about once a second, and [`Shedding::next`] when it is free to remove rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,102 +21,162 @@ use rondo_storage::store::Store;
 
 use super::{PartitionProgress, partitions};
 
-/// Rows that arrive for another bucket stay at least this long. This node may not know yet that the bucket has a larger N.
+/// Rows that arrive for a foreign bucket stay at least this long. This node may not know yet that the bucket's N has
+/// risen.
 const ARRIVED_STAY: Duration = Duration::from_secs(10);
 
 /// What is left to shed.
 #[derive(Debug, Default)]
 pub(super) struct Shedding {
-    /// The resize whose partitions have all moved.
+    /// The resize whose partitions have all moved, and which now waits for the former replicas to shed.
     resize: Option<Epoch>,
-    /// The last place of this node among the replicas of each partition.
-    places: BTreeMap<PartitionId, Option<u8>>,
-    /// The partitions in which rows of other buckets have arrived: in the present period, and in the one before.
-    arrived: [BTreeSet<PartitionId>; 2],
+    /// This node's last known position in each partition's replica list; `None` where it is not a replica.
+    positions: BTreeMap<PartitionId, Option<u8>>,
+    /// The partitions in which foreign rows have arrived during the current period. A period lasts [`ARRIVED_STAY`].
+    arrived_this_period: BTreeSet<PartitionId>,
+    /// The same for the previous period. These partitions become due when the current period ends.
+    arrived_last_period: BTreeSet<PartitionId>,
     period_ends: Duration,
-    /// The partitions that may have rows of other buckets.
-    due: BTreeSet<PartitionId>,
-    /// Those of them that rest, with their buckets.
-    left: BTreeMap<PartitionId, ForeignBuckets>,
-    /// The partitions that were not shed since this process started.
-    unchecked: BTreeSet<PartitionId>,
-    /// Those of them that rest, with their buckets.
-    to_check: BTreeMap<PartitionId, ForeignBuckets>,
+    /// The partitions that are due, because one of the three reasons applies.
+    due: ShedQueue,
+    /// The partitions that have not been shed since this process started.
+    unchecked: ShedQueue,
     /// When the checks may begin.
     checks_begin: Option<Duration>,
+    /// The due partition that is being shed.
     running: Option<PartitionId>,
+    /// The partition that is being checked.
     checking: Option<PartitionId>,
 }
 
-impl Shedding {
-    /// Takes the installed topology.
-    pub(super) fn follow(&mut self, store: &Store, topology: &Topology, this: NodeId, n_min: ReplicationFactor) {
-        let is_new_resize =
-            std::mem::replace(&mut self.resize, topology.shedding()) != self.resize && self.resize.is_some();
-        self.left.clear();
-        self.to_check.clear();
-        if self.places.is_empty() {
-            self.unchecked.extend(partitions(topology));
+/// Partitions that are waiting to be shed.
+#[derive(Debug, Default)]
+struct ShedQueue {
+    waiting: BTreeSet<PartitionId>,
+    /// The waiting partitions that can be shed now because they are not moving, each with its foreign buckets.
+    ready: BTreeMap<PartitionId, ForeignBuckets>,
+}
+
+impl ShedQueue {
+    /// Marks a waiting partition as ready, or drops it if no bucket can be foreign there.
+    fn make_ready(&mut self, partition: PartitionId, topology: &Topology, this: NodeId, n_min: ReplicationFactor) {
+        if !self.waiting.contains(&partition) {
+            return;
         }
+
+        if let Some(buckets) = topology.foreign_buckets(partition, this, n_min) {
+            self.ready.insert(partition, buckets);
+        } else {
+            self.waiting.remove(&partition);
+        }
+    }
+
+    fn pop_ready(&mut self) -> Option<(PartitionId, ForeignBuckets)> {
+        let (partition, buckets) = self.ready.pop_first()?;
+        self.waiting.remove(&partition);
+        Some((partition, buckets))
+    }
+
+    fn remove(&mut self, partition: PartitionId) {
+        self.waiting.remove(&partition);
+        self.ready.remove(&partition);
+    }
+}
+
+impl Shedding {
+    /// Takes the installed topology. `n_min` is the smallest N of the buckets that were never resized.
+    pub(super) fn follow(&mut self, store: &Store, topology: &Topology, this: NodeId, n_min: ReplicationFactor) {
+        let resize = topology.shedding();
+        let is_new_resize = resize.is_some() && resize != self.resize;
+        self.resize = resize;
+
+        let is_first_call = self.positions.is_empty();
+        if is_first_call {
+            self.unchecked.waiting.extend(partitions(topology));
+        }
+
+        self.due.ready.clear();
+        self.unchecked.ready.clear();
+
         for partition in partitions(topology) {
-            let place = topology.place_of(partition, this);
-            let has_fallen = self.places.insert(partition, place).flatten().is_some_and(|before| Some(before) < place);
-            self.arrived[0].extend(store.stability().take_foreign_merge(partition).then_some(partition));
-            if has_fallen || is_new_resize {
-                self.due.insert(partition);
+            let position = topology.place_of(partition, this);
+            let position_before = self.positions.insert(partition, position).flatten();
+            let has_moved_down = matches!((position_before, position), (Some(before), Some(now)) if now > before);
+            if has_moved_down || is_new_resize {
+                self.due.waiting.insert(partition);
             }
-            let rests = matches!(topology.placement(partition, topology.n()).phase, Phase::Old | Phase::New);
-            for (open, resting) in [(&mut self.due, &mut self.left), (&mut self.unchecked, &mut self.to_check)] {
-                if rests && open.contains(&partition) {
-                    match topology.foreign_buckets(partition, this, n_min) {
-                        Some(buckets) => drop(resting.insert(partition, buckets)),
-                        None => drop(open.remove(&partition)),
-                    }
-                }
+
+            if store.stability().take_foreign_merge(partition) {
+                self.arrived_this_period.insert(partition);
+            }
+
+            let is_at_rest = matches!(topology.placement(partition, topology.n()).phase, Phase::Old | Phase::New);
+            if is_at_rest {
+                self.due.make_ready(partition, topology, this, n_min);
+                self.unchecked.make_ready(partition, topology, this, n_min);
             }
         }
     }
 
+    /// The next partition to shed, with the buckets to remove. [`on_removed`](Self::on_removed) must follow.
     pub(super) fn next(&mut self, now: Duration) -> Option<(PartitionId, ForeignBuckets)> {
+        // Rows that arrived in the previous period have now stayed for at least one whole period.
         if now >= self.period_ends {
-            self.due.append(&mut self.arrived[1]);
-            self.arrived.swap(0, 1);
+            self.due.waiting.append(&mut self.arrived_last_period);
+            self.arrived_last_period = std::mem::take(&mut self.arrived_this_period);
             self.period_ends = now + ARRIVED_STAY;
         }
-        let Some((partition, buckets)) = self.left.pop_first() else { return self.next_check(now) };
-        self.due.remove(&partition);
-        self.unchecked.remove(&partition);
-        self.to_check.remove(&partition);
+
+        let Some((partition, buckets)) = self.due.pop_ready() else { return self.next_check(now) };
+        self.unchecked.remove(partition);
         self.running = Some(partition);
         Some((partition, buckets))
     }
 
     fn next_check(&mut self, now: Duration) -> Option<(PartitionId, ForeignBuckets)> {
-        // The rows may have arrived just before the restart.
-        if self.to_check.is_empty() || now < *self.checks_begin.get_or_insert(now + ARRIVED_STAY) {
+        if self.unchecked.ready.is_empty() {
             return None;
         }
-        // Those that have arrived since then must stay their time, and then the partition is shed anyway.
-        self.to_check.retain(|partition, _| !self.arrived.iter().any(|arrived| arrived.contains(partition)));
-        let (partition, buckets) = self.to_check.pop_first()?;
-        self.unchecked.remove(&partition);
+
+        // Foreign rows may have arrived just before the restart, and must stay for their time too.
+        let checks_begin = *self.checks_begin.get_or_insert(now + ARRIVED_STAY);
+        if now < checks_begin {
+            return None;
+        }
+
+        // The same goes for rows that have arrived since the restart. Their partitions become due afterwards anyway.
+        self.unchecked.ready.retain(|partition, _| {
+            !self.arrived_this_period.contains(partition) && !self.arrived_last_period.contains(partition)
+        });
+
+        let (partition, buckets) = self.unchecked.pop_ready()?;
         self.checking = Some(partition);
         Some((partition, buckets))
     }
 
-    /// Returns whether the removal that has ended was one of these.
+    /// Notes that a removal has ended. Returns whether it came from [`next`](Self::next).
     pub(super) fn on_removed(&mut self, partition: PartitionId) -> bool {
-        let is_it = |running: &mut PartitionId| *running == partition;
-        self.running.take_if(is_it).or_else(|| self.checking.take_if(is_it)).is_some()
+        if self.running == Some(partition) {
+            self.running = None;
+            return true;
+        }
+        if self.checking == Some(partition) {
+            self.checking = None;
+            return true;
+        }
+
+        false
     }
 
-    /// The resize, once nothing is left.
+    /// The current resize, once nothing is left to shed. Checks do not count.
     pub(super) fn done(&self) -> Option<Epoch> {
-        self.resize.filter(|_| self.due.is_empty() && self.running.is_none())
+        let is_done = self.due.waiting.is_empty() && self.running.is_none();
+        if is_done { self.resize } else { None }
     }
 
+    /// The partitions that are being shed or are ready for it, for operators.
     pub(super) fn progress(&self) -> impl Iterator<Item = PartitionProgress> {
         let waiting = |&partition| PartitionProgress { partition, peer: None, bytes: 0, share: 0.0, obstacle: None };
-        self.running.iter().chain(self.left.keys()).map(waiting)
+        self.running.iter().chain(self.due.ready.keys()).map(waiting)
     }
 }

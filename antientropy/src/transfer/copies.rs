@@ -1,0 +1,220 @@
+//! The part of [`Transfers`] that schedules the copies of the partitions for which this node becomes a replica.
+//!
+//! The topology names the *sources* of each such partition, which are old replicas. This node runs one [`Exchange`]
+//! with each source in turn, for several partitions at a time. It reports complete copies to the voters, who then move
+//! those partitions to their next phase. A copy is identified by its partition and by `since`, the topology in which it
+//! began.
+//!
+//! A copy may skip unreachable sources in a region that comes later in the replica list. This node then *distrusts* the
+//! partition, so that its reads do not count until a refill has fetched the rest (A8).
+
+use std::time::Duration;
+
+use rondo_ring::topology::Copied;
+use rondo_ring::{Epoch, NodeId, PartitionId, Phase, Topology};
+use rondo_storage::store::Store;
+
+use super::exchange::{Exchange, ExchangeStatus};
+use super::progress::Arrived;
+use super::receiving::{FULLY_TRUSTED, LaterSourcesState, Receiving};
+use super::{Step, Transfers, partitions};
+
+/// Maximum number of partitions that a node copies at a time.
+const COPYING_MAX: usize = 8;
+/// The limit for far sources, where each question takes a long round trip. Their pages are a quarter as large.
+const FAR_COPYING_MAX: usize = 32;
+
+impl Transfers {
+    /// Computes the copies of a newly installed topology. Copies that are still valid keep their progress.
+    pub(super) fn plan_copies(&mut self, topology: &Topology) {
+        let earlier_copies = std::mem::take(&mut self.receiving);
+
+        if topology.next().is_some() {
+            for partition in partitions(topology) {
+                if let Some(receiving) = self.plan_copy(topology, partition) {
+                    self.receiving.insert(partition, receiving);
+                }
+            }
+        }
+
+        for (partition, earlier) in earlier_copies {
+            match self.receiving.get_mut(&partition) {
+                Some(receiving) if receiving.continues(&earlier) => *receiving = earlier,
+                _ => self.arrived.partitions += earlier.share(),
+            }
+        }
+
+        self.waiting = partitions(topology).filter(|&partition| self.receives_later(topology, partition)).count();
+        if self.receiving.is_empty() && self.waiting == 0 {
+            self.arrived = Arrived::default();
+        }
+    }
+
+    /// The copy of a partition, if this node has to receive the partition now.
+    fn plan_copy(&self, topology: &Topology, partition: PartitionId) -> Option<Receiving> {
+        let placement = topology.placement(partition, topology.n());
+        if placement.phase != Phase::Filling {
+            return None;
+        }
+
+        let mut handover = topology.handovers(partition).into_iter().find(|handover| handover.receiver == self.this)?;
+        // The nearest source comes first. Near nodes have no entry in `distances`, and `None` sorts first.
+        handover.sources.sort_by_key(|source| self.distances.get(source));
+
+        let later_sources = topology.later_sources(partition, &handover);
+        Some(Receiving::new(placement.since, handover.sources.to_vec(), later_sources))
+    }
+
+    /// Whether this node will receive a partition whose move has not begun yet.
+    fn receives_later(&self, topology: &Topology, partition: PartitionId) -> bool {
+        if topology.placement(partition, topology.n()).phase != Phase::Old {
+            return false;
+        }
+
+        let is_among = |replicas: &[NodeId]| replicas.contains(&self.this);
+        if is_among(topology.goal().replicas(partition)) && !is_among(topology.current().replicas(partition)) {
+            return true;
+        }
+
+        topology.is_resize_pending(partition)
+            && topology.handovers(partition).iter().any(|handover| handover.receiver == self.this)
+    }
+
+    /// Begins to distrust the partitions whose copies have skipped sources.
+    pub(super) fn next_distrust(&mut self) -> Option<Step> {
+        let mut copies = Vec::new();
+        for (&partition, receiving) in &mut self.receiving {
+            if receiving.later_state == LaterSourcesState::Skipped {
+                receiving.later_state = LaterSourcesState::Distrusting;
+                copies.push((partition, receiving.since));
+            }
+        }
+
+        if copies.is_empty() { None } else { Some(Step::Distrust(copies)) }
+    }
+
+    /// Notes that the partitions of a [`Step::Distrust`] are distrusted.
+    pub fn on_distrusted(&mut self, copies: &[(PartitionId, Epoch)]) {
+        for (&partition, receiving) in &mut self.receiving {
+            if receiving.later_state == LaterSourcesState::Distrusting && copies.contains(&(partition, receiving.since))
+            {
+                receiving.later_state = LaterSourcesState::LeftToRefill;
+            }
+        }
+    }
+
+    /// Begins an exchange for the first partition that is waiting for one, if the limit allows it.
+    pub(super) fn next_copy(&mut self) -> Option<Step> {
+        // Near and far copies share one budget, in which a near copy counts as several far ones.
+        let weight = |partition| if self.has_far_source(partition) { 1 } else { FAR_COPYING_MAX / COPYING_MAX };
+        let budget_used: usize = self.running().map(|(partition, _)| weight(*partition)).sum();
+        if budget_used >= FAR_COPYING_MAX {
+            return None;
+        }
+
+        for (&partition, receiving) in &mut self.receiving {
+            if receiving.exchange.is_none()
+                && let Some(source) = receiving.source()
+            {
+                receiving.exchange = Some(ExchangeStatus::Running);
+
+                let is_last = receiving.sources_done + 1 == receiving.sources.len();
+                let exchange = Exchange::copy(partition, source, receiving.since, is_last);
+                return Some(Step::Run(Box::new(exchange)));
+            }
+        }
+
+        None
+    }
+
+    /// The copies whose current exchange will bring more rows, in ascending order of their partitions.
+    fn running(&self) -> impl Iterator<Item = (&PartitionId, &Receiving)> {
+        self.receiving.iter().filter(|(_, receiving)| receiving.exchange == Some(ExchangeStatus::Running))
+    }
+
+    fn has_far_source(&self, partition: PartitionId) -> bool {
+        let source = self.receiving.get(&partition).and_then(Receiving::source);
+        source.is_some_and(|source| self.distances.contains_key(&source))
+    }
+
+    /// Whether the rows of this partition should be merged now. Partitions take turns, so that the engine gets the rows
+    /// in the order of their keys, and need not sort them. The other partitions fetch their first pages meanwhile.
+    pub fn has_turn(&self, partition: PartitionId) -> bool {
+        // Copies from far sources do not take turns. Otherwise a node would copy only one page per round trip.
+        if self.has_far_source(partition) {
+            return true;
+        }
+
+        let has_to_wait = self.running().any(|(&other, receiving)| {
+            other < partition && !self.has_far_source(other) && receiving.obstacle.is_none()
+        });
+        !has_to_wait
+    }
+
+    /// Whether the copy of this partition that began in the topology `since` is still valid. If not, rows that have
+    /// waited for their turn must not be merged, because they may have been deleted meanwhile (A7).
+    pub fn receives(&self, partition: PartitionId, since: Epoch) -> bool {
+        self.receiving.get(&partition).is_some_and(|receiving| receiving.since == since)
+    }
+
+    /// Whether more rows are about to arrive. If so, a single [`Action::Sync`](super::Action::Sync) after them is
+    /// cheaper than one before and one after.
+    pub fn expects_rows(&self) -> bool {
+        let is_about_to_begin = |receiving: &Receiving| receiving.exchange.is_none() && receiving.source().is_some();
+
+        self.running().any(|(_, receiving)| receiving.obstacle.is_none())
+            || self.receiving.values().any(is_about_to_begin)
+    }
+
+    pub(super) fn on_copy_step(&mut self, exchange: &mut Exchange, now: Duration) {
+        let bytes = exchange.take_bytes();
+        self.arrived.add(bytes, now);
+
+        // The exchange may belong to an earlier copy, or be with a source that has since been declared lost.
+        let Some(receiving) = self.receiving.get_mut(&exchange.partition) else { return };
+        if receiving.since != exchange.since || receiving.source() != Some(exchange.peer) {
+            return;
+        }
+
+        receiving.share = exchange.share;
+        receiving.obstacle = exchange.obstacle;
+        receiving.bytes += bytes;
+        receiving.unmerged_bytes = exchange.unmerged_bytes();
+
+        if exchange.status == ExchangeStatus::Succeeded {
+            receiving.sources_done += 1;
+            receiving.exchange = None;
+            receiving.share = 0.0;
+        } else {
+            // A copy fails only if the partition has moved on, so a failed exchange stays recorded and is not repeated.
+            receiving.exchange = Some(exchange.status);
+        }
+    }
+
+    /// The complete copies, for the voters. Report them until the topology has moved on. A partition that has lost rows
+    /// since its copy is left out until it is refilled.
+    pub fn copied(&self, store: &Store) -> Vec<Copied> {
+        let untrusted = store.recovery().untrusted();
+        let partly_trusted = store.recovery().partly_trusted();
+
+        let mut copied = Vec::new();
+        for (&partition, receiving) in &self.receiving {
+            let n_trusted = if untrusted.contains(&partition) {
+                partly_trusted.get(&partition).copied().unwrap_or(0)
+            } else {
+                FULLY_TRUSTED
+            };
+
+            if receiving.is_complete(n_trusted) {
+                copied.push(Copied { receiver: self.this, partition, since: receiving.since });
+            }
+        }
+
+        copied
+    }
+
+    /// The bytes of the current copies that the store has merged since this process started.
+    pub fn merged_bytes(&self) -> u64 {
+        self.receiving.values().map(|receiving| receiving.bytes.saturating_sub(receiving.unmerged_bytes)).sum()
+    }
+}

@@ -1,0 +1,122 @@
+//! Removes a node's old rows of a partition before the node begins to receive that partition again (A7).
+//!
+//! These *leftovers* date from an earlier time as a replica. They have missed deletes, so they could bring deleted
+//! values back. They must be gone before the node installs the topology that makes it a receiver, because a later
+//! removal could lose a write:
+//!
+//! 1. The receiver installs the topology, and acknowledges a write.
+//! 2. It removes its rows of the partition, including that write.
+//! 3. Its copy passes the write's key before the write has reached the source, so the copy does not restore it.
+//!
+//! The server therefore asks [`Transfers::may_install`] before it installs any topology.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rondo_ring::topology::ForeignBuckets;
+use rondo_ring::{Epoch, PartitionId, ReplicationFactor, Topology};
+
+use super::{Step, Transfers, partitions};
+
+/// What this node has to do before it may install the next topology.
+#[derive(Debug, Default)]
+pub(super) struct Preparation {
+    /// The next topology; `None` if none is waiting to be installed.
+    pub(super) epoch: Option<Epoch>,
+    /// The partitions that this node will own or receive. Nothing else may remove their rows.
+    pub(super) partitions: BTreeSet<PartitionId>,
+    /// The partitions among them that may still have leftovers.
+    pub(super) to_remove: BTreeMap<PartitionId, RemovalScope>,
+}
+
+/// Which rows of a partition are leftovers.
+#[derive(Debug)]
+pub(super) enum RemovalScope {
+    /// All of them, because this node is not a replica of the partition yet.
+    WholePartition,
+    /// The rows of these buckets. This node is already a replica for the other buckets.
+    Buckets(ForeignBuckets),
+}
+
+impl Transfers {
+    /// Returns whether this node may install a topology, durably and in memory (A7). If not, [`next`](Self::next)
+    /// returns what has to be removed first, and the driver asks again afterwards. `n_min` is the smallest N of the
+    /// buckets that were never resized.
+    pub fn may_install(&mut self, topology: &Topology, n_min: ReplicationFactor) -> bool {
+        if self.preparation.epoch != Some(topology.epoch()) {
+            self.prepare(topology, n_min);
+        }
+
+        if !self.preparation.to_remove.is_empty() {
+            return false;
+        }
+        // A removal that is still running could remove writes that this node acknowledges under the new topology.
+        if !self.removing.is_disjoint(&self.preparation.partitions) {
+            return false;
+        }
+
+        self.prepared = self.prepared.max(topology.epoch());
+        true
+    }
+
+    /// Whether this node has ever been ready to install a topology, in this process or an earlier one.
+    pub fn has_prepared(&self) -> bool {
+        self.prepared > Epoch(0)
+    }
+
+    /// Whether the next topology waits for the removal of this partition's rows. That removal must not be throttled.
+    pub fn holds_up_installation(&self, partition: PartitionId) -> bool {
+        self.preparation.partitions.contains(&partition)
+    }
+
+    fn prepare(&mut self, topology: &Topology, n_min: ReplicationFactor) {
+        let will_own: BTreeSet<PartitionId> = partitions(topology)
+            .filter(|&partition| topology.placement(partition, topology.n()).takes_writes(self.this))
+            .collect();
+
+        let mut to_remove = BTreeMap::new();
+        for &partition in &will_own {
+            if let Some(scope) = self.removal_scope(topology, partition, n_min) {
+                to_remove.insert(partition, scope);
+            }
+        }
+
+        self.leaving.retain(|partition, _| !will_own.contains(partition));
+        self.n_min = Some(n_min);
+        self.preparation = Preparation { epoch: Some(topology.epoch()), partitions: will_own, to_remove };
+    }
+
+    /// What must be removed before a partition is copied to this node. `None` if there is nothing to remove.
+    fn removal_scope(
+        &self,
+        topology: &Topology,
+        partition: PartitionId,
+        n_min: ReplicationFactor,
+    ) -> Option<RemovalScope> {
+        // This node has already prepared for the partition's current phase, and may have acknowledged writes since.
+        if topology.placement(partition, topology.n()).since <= self.prepared {
+            return None;
+        }
+        if !topology.gains_buckets(partition, self.this) {
+            return None;
+        }
+
+        let is_replica = topology.place_of(partition, self.this).is_some();
+        if is_replica {
+            topology.foreign_buckets(partition, self.this, n_min).map(RemovalScope::Buckets)
+        } else {
+            Some(RemovalScope::WholePartition)
+        }
+    }
+
+    /// Begins the next removal that the next topology is waiting for.
+    pub(super) fn next_preparation(&mut self) -> Option<Step> {
+        let (&partition, scope) =
+            self.preparation.to_remove.iter().find(|(partition, _)| !self.removing.contains(partition))?;
+        self.removing.insert(partition);
+
+        match scope {
+            RemovalScope::WholePartition => Some(Step::Remove(partition)),
+            RemovalScope::Buckets(buckets) => Some(Step::Shed(partition, buckets.clone())),
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The part of [`Transfers`] that schedules the removal of rows which this node no longer owns.
+//!
+//! If this node has rows of a partition of which it is not a replica, it *leaves* the partition: an [`Exchange`] lets a
+//! replica merge what it lacks, and only then are the rows removed (A9). If this node remains a replica, but not for
+//! all buckets, it *sheds* the other buckets without an exchange.
+
+use std::time::Duration;
+
+use rondo_ring::topology::Role;
+use rondo_ring::{Epoch, NodeId, Phase, ReplicationFactor, Topology, View};
+use rondo_storage::store::Store;
+
+use super::exchange::Exchange;
+use super::leftover::{Leftover, LeftoverStage};
+use super::{Step, Transfers, partitions};
+
+/// Maximum number of partitions that a node leaves at a time.
+const LEAVING_MAX: usize = 2;
+/// The longest time for which a node postpones leaving partitions because other nodes are still copying from it.
+const POSTPONE_MAX: Duration = Duration::from_secs(60);
+
+impl Transfers {
+    /// Recomputes the partitions that this node has to leave. Those that were already known keep their progress.
+    pub(super) fn find_leftovers(&mut self, store: &Store, view: &View, n_max: ReplicationFactor) {
+        let topology = view.topology();
+        let mut known = std::mem::take(&mut self.leaving);
+
+        // A bucket with more replicas than the topology's table lists has keys on nodes that the table does not name.
+        let table_names_all_replicas = n_max <= topology.n().min(topology.current().n());
+        self.leftovers_are_known = table_names_all_replicas;
+        if !table_names_all_replicas {
+            return;
+        }
+
+        for partition in partitions(topology) {
+            let placement = topology.placement(partition, topology.n());
+            if placement.takes_writes(self.this) {
+                continue;
+            }
+
+            // Until the partition's tree is built, it is unknown whether there are rows. An empty tree has the root 0.
+            let Some(root) = store.merkle().root(partition) else {
+                self.leftovers_are_known = false;
+                continue;
+            };
+            let has_rows = root != 0;
+            let is_handled = self.removing.contains(&partition) || self.preparation.partitions.contains(&partition);
+
+            if has_rows && !is_handled {
+                let mut leftover = known.remove(&partition).unwrap_or_else(|| Leftover::new(placement.since));
+                leftover.follow(view, &placement);
+                self.leaving.insert(partition, leftover);
+            }
+        }
+    }
+
+    /// Whether leaving should wait while other nodes copy from this one. A removal reads all rows again and causes
+    /// merges of tables, which slows those copies down.
+    pub(super) fn should_postpone_leaving(&self, store: &Store, topology: &Topology) -> bool {
+        if self.leaving.is_empty() {
+            return false;
+        }
+
+        // A member that is leaving the cluster needs both the copies and the removals to finish soon.
+        let stays_in_cluster = topology.member(self.this).is_some_and(|member| member.role == Role::Normal);
+        stays_in_cluster && is_source(topology, self.this) && has_room_to_spare(store)
+    }
+
+    /// Removes a partition whose rows the replicas have, or else begins the next exchange that offers rows to a
+    /// replica.
+    pub(super) fn next_leaving(&mut self, now: Duration) -> Option<Step> {
+        let compared = self.leaving.iter().find(|(_, leftover)| leftover.stage == LeftoverStage::Compared);
+        if let Some((&partition, _)) = compared {
+            self.leaving.remove(&partition);
+            self.removing.insert(partition);
+            return Some(Step::Remove(partition));
+        }
+
+        if self.serves_first {
+            let postponed_until = *self.postponed_until.get_or_insert(now + POSTPONE_MAX);
+            if now < postponed_until {
+                return None;
+            }
+        }
+
+        let comparing = self.leaving.values().filter(|leftover| leftover.stage == LeftoverStage::Comparing).count();
+        if comparing + self.removing.len() >= LEAVING_MAX {
+            return None;
+        }
+
+        for (&partition, leftover) in &mut self.leaving {
+            let is_due = matches!(leftover.stage, LeftoverStage::Due(at) if at <= now);
+            if is_due && let Some(replica) = leftover.replica() {
+                leftover.stage = LeftoverStage::Comparing;
+
+                let exchange = Exchange::leave(partition, replica, leftover.since);
+                return Some(Step::Run(Box::new(exchange)));
+            }
+        }
+
+        None
+    }
+
+    /// Sheds one partition at a time. Nothing is shed while another topology is waiting to be installed, because this
+    /// node may own more buckets in that topology.
+    pub(super) fn next_shedding(&mut self, now: Duration) -> Option<Step> {
+        if !self.removing.is_empty() || self.preparation.epoch.is_some() {
+            return None;
+        }
+
+        let (partition, buckets) = self.shedding.next(now)?;
+        self.removing.insert(partition);
+        Some(Step::Shed(partition, buckets))
+    }
+
+    /// The resize for which this node has shed all the rows that it no longer owns. It is reported to the voters.
+    pub fn shed(&self) -> Option<Epoch> {
+        self.shedding.done()
+    }
+
+    /// Whether this node has installed the topology `epoch`, and has no rows left of partitions that it does not own.
+    pub fn has_left(&self, epoch: Epoch) -> bool {
+        let has_no_leftovers = self.leftovers_are_known && self.leaving.is_empty() && self.removing.is_empty();
+        self.installed >= epoch && has_no_leftovers
+    }
+}
+
+/// Whether any receiver is copying from this node.
+fn is_source(topology: &Topology, node: NodeId) -> bool {
+    partitions(topology)
+        .filter(|&partition| topology.placement(partition, topology.n()).phase == Phase::Filling)
+        .any(|partition| topology.handovers(partition).iter().any(|handover| handover.sources.contains(&node)))
+}
+
+/// Whether the disk could hold the data once more.
+fn has_room_to_spare(store: &Store) -> bool {
+    let status = store.status();
+    status.disk_available_bytes >= status.engine.table_bytes
+}
