@@ -1,8 +1,11 @@
-//! Decides which replicas are behind: they answer, but lack writes that another node has.
+//! Decides which replicas are *behind*: they respond, but lack writes that another node has.
 //!
-//! A node learns that in two ways. It notes the writes that a replica has missed, usually as hints, and its anti-entropy
-//! rounds find those that no node has noted. Both tell the age of a missing write, which separates a backlog from the
-//! ordinary lag of replication.
+//! A node learns of such a *backlog* in two ways. As a coordinator, it notes the writes that a replica has missed,
+//! usually as hints. Its anti-entropy rounds find the missing writes that no node has noted. Both sources give the age
+//! of a missing write, which distinguishes a backlog from ordinary replication lag.
+//!
+//! The server reports both to [`Backlogs`]. The cluster status, drains and bucket counts collect the resulting
+//! [`Backlog`]s from all members.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,9 +25,9 @@ const PROGRESS_WITHIN: Duration = Duration::from_secs(10);
 pub struct Backlog {
     /// The replica.
     pub node: NodeId,
-    /// The number of hints that are kept for it.
+    /// The number of hints that are kept for the replica.
     pub hints: u64,
-    /// Their size.
+    /// The total size of the hints.
     pub hint_bytes: u64,
     /// The estimated number of keys that anti-entropy has yet to repair there. Some of them may also have hints.
     pub unrepaired: u64,
@@ -55,13 +58,13 @@ impl Backlog {
 /// The writes that this node has coordinated, and that another node has missed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MissedWrites {
-    /// The number of hints. It can be 0 if there was no room for them.
+    /// The number of hints. It can be 0 if there was no room to store them.
     pub hints: u64,
-    /// Their size.
+    /// The total size of the hints.
     pub bytes: u64,
     /// The age of the oldest write.
     pub age: Duration,
-    /// Whether that node is down.
+    /// Whether the node that missed the writes is down.
     pub is_down: bool,
 }
 
@@ -72,26 +75,30 @@ pub struct Unrepaired {
     pub here: u64,
     /// The estimated number of keys that the other node lacks.
     pub there: u64,
-    /// The age of the oldest write that the round has met.
+    /// The age of the oldest write that the round has found.
     pub age: Duration,
 }
 
+/// Tracks the writes that one replica has missed, and how their delivery progresses.
 #[derive(Debug)]
-struct Handoff {
+struct HandoffProgress {
     missed: MissedWrites,
     /// When the replica was last seen down.
     down_at: Option<Duration>,
-    /// The smallest number of hints since then, and when it was reached.
+    /// The smallest number of hints since the replica was last down.
     fewest_hints: u64,
+    /// When `fewest_hints` was reached.
     progressed_at: Duration,
 }
 
+/// Tracks the repair of old writes with one peer, which can take several rounds.
 #[derive(Debug)]
-struct Repair {
+struct RepairProgress {
     unrepaired: Unrepaired,
     began_at: Duration,
+    /// When either node last stored rows of the repair.
     progressed_at: Duration,
-    /// Whether the present round has found old writes too.
+    /// Whether the current round has found old writes too, rather than only an earlier round.
     is_confirmed: bool,
 }
 
@@ -99,9 +106,10 @@ struct Repair {
 #[derive(Debug)]
 pub struct Backlogs {
     this: NodeId,
-    handoffs: BTreeMap<NodeId, Handoff>,
-    /// By the other node of the round.
-    repairs: BTreeMap<NodeId, Repair>,
+    /// Keyed by the replica that missed the writes.
+    handoffs: BTreeMap<NodeId, HandoffProgress>,
+    /// Keyed by the other node of the round.
+    repairs: BTreeMap<NodeId, RepairProgress>,
     /// When a replica was last known to be behind.
     last_behind_at: Option<Duration>,
 }
@@ -117,7 +125,7 @@ impl Backlogs {
         self.handoffs.retain(|node, _| all.contains_key(node));
 
         for (&node, &missed) in all {
-            let new = Handoff { missed, down_at: None, fewest_hints: missed.hints, progressed_at: now };
+            let new = HandoffProgress { missed, down_at: None, fewest_hints: missed.hints, progressed_at: now };
             self.handoffs.entry(node).or_insert(new).update(missed, now);
         }
 
@@ -128,7 +136,7 @@ impl Backlogs {
 
     /// Takes what the round with `peer` has yet to repair.
     pub fn on_unrepaired(&mut self, peer: NodeId, unrepaired: Unrepaired, now: Duration) {
-        let new = Repair { unrepaired, began_at: now, progressed_at: now, is_confirmed: true };
+        let new = RepairProgress { unrepaired, began_at: now, progressed_at: now, is_confirmed: true };
         let repair = self.repairs.entry(peer).or_insert(new);
 
         repair.unrepaired = unrepaired;
@@ -146,7 +154,7 @@ impl Backlogs {
     pub fn on_round_succeeded(&mut self, peer: NodeId, has_covered_all: bool) {
         let Some(repair) = self.repairs.get_mut(&peer) else { return };
 
-        // A large backlog takes several rounds. The partitions that this one has left out probably lack writes too.
+        // A large backlog takes several rounds. The partitions that this round left out probably lack writes too.
         if repair.is_confirmed && !has_covered_all {
             repair.is_confirmed = false;
             return;
@@ -155,7 +163,7 @@ impl Backlogs {
         self.repairs.remove(&peer);
     }
 
-    /// Forgets the repairs with all other peers than these. No further round would end them.
+    /// Forgets the repairs with nodes that are no longer peers, because no further round would end those repairs.
     pub fn keep_repairs_with(&mut self, is_peer: impl Fn(NodeId) -> bool) {
         self.repairs.retain(|peer, _| is_peer(*peer));
     }
@@ -182,7 +190,7 @@ impl Backlogs {
     }
 }
 
-impl Handoff {
+impl HandoffProgress {
     fn update(&mut self, missed: MissedWrites, now: Duration) {
         self.missed = missed;
 
@@ -190,7 +198,7 @@ impl Handoff {
             self.down_at = Some(now);
         }
 
-        // Progress is measured from the return of the replica on.
+        // Hints pile up while the replica is down, so progress is measured from the moment it returns.
         if missed.is_down || missed.hints < self.fewest_hints {
             self.fewest_hints = missed.hints;
             self.progressed_at = now;
@@ -200,9 +208,14 @@ impl Handoff {
     fn backlog(&self, node: NodeId, now: Duration) -> Option<Backlog> {
         let MissedWrites { hints, bytes, age, is_down } = self.missed;
 
-        // The writes of an outage are no ordinary lag, however short the outage was.
+        if is_down {
+            return None;
+        }
+
+        // Writes that were missed during an outage are not ordinary lag, however short the outage was. The oldest write
+        // is one of them if it was made no later than the replica was last seen down.
         let is_from_outage = self.down_at.is_some_and(|down_at| down_at + age >= now);
-        if is_down || (age < BEHIND_AFTER && !is_from_outage) {
+        if age < BEHIND_AFTER && !is_from_outage {
             return None;
         }
 
@@ -211,7 +224,7 @@ impl Handoff {
     }
 }
 
-impl Repair {
+impl RepairProgress {
     fn backlog(&self, node: NodeId, unrepaired: u64, now: Duration) -> Option<Backlog> {
         if unrepaired == 0 || now < self.began_at + REPAIR_NOTICED_AFTER {
             return None;

@@ -1,4 +1,11 @@
-//! The delivery of hints to the nodes that they are kept for (Dynamo, SOSP 2007, section 4.6).
+//! Hinted handoff: delivers hints to the nodes that they are kept for (Dynamo, SOSP 2007, section 4.6).
+//!
+//! The node that a hint is kept for is its *target*. A *pass* goes through all hints of one target: it reads a page of
+//! them from the store, sends each hint, and removes those that were acknowledged. New hints, and hints that failed,
+//! are left to the next pass. The *window* is the number of hints that may be in flight to a target at once.
+//!
+//! [`Handoff`] only decides. The server calls [`Handoff::begin_due`] regularly, carries out the returned [`Action`]s,
+//! and reports the result of each.
 //!
 //! - **O1** A hint is removed only after a node has durably acknowledged exactly that version.
 //! - **O2** Everything is bounded: [`TARGETS_MAX`] targets at a time, and for each of them [`WINDOW_MAX`] hints and
@@ -6,8 +13,6 @@
 //! - **O3** A target that is slow, or busy with client requests, gets fewer hints at a time, down to one.
 //! - **O4** A delivery that is interrupted, by a crash on either side or by the network, is repeated from the hints
 //!   that are still stored.
-//!
-//! A pass covers all hints of a target, page by page. New hints, and those that failed, are left to the next pass.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -20,7 +25,7 @@ use rondo_ring::{Epoch, NodeId};
 pub const TARGETS_MAX: usize = 4;
 /// Maximum number of hints in flight to one target.
 pub const WINDOW_MAX: usize = 64;
-/// The same for a far target, whose answers take long however idle it is.
+/// Maximum number of hints in flight to a far target, whose responses take long even when it is idle.
 pub const FAR_WINDOW_MAX: usize = 256;
 /// Maximum bytes of hints in flight to one target. A single larger hint is sent alone.
 pub const BYTES_MAX: usize = 4 << 20;
@@ -31,16 +36,16 @@ pub const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// Number of hints in flight at the beginning of a pass.
 const WINDOW_FIRST: usize = 8;
-/// A target that takes longer than this and two round trips for a hint gets fewer at a time.
+/// A response is slow if it takes longer than this plus two round trips. The target then gets fewer hints at a time.
 const SLOW: Duration = Duration::from_millis(150);
 /// How long nothing is sent to a busy target.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
-/// Minimum pause after a pass that failed, or that sent nothing to a reachable target. Each further one that delivers
-/// nothing doubles it.
+/// Minimum pause after a pass that failed, or that sent nothing to a reachable target. The pause doubles with each
+/// further pass that delivers nothing.
 const RETRY_MIN: Duration = Duration::from_millis(200);
 /// Maximum pause after such passes.
 const RETRY_MAX: Duration = Duration::from_secs(5);
-/// Pause after a pass that found nothing to deliver to nodes other than the target.
+/// The pause after a pass in which the target was unreachable, and no hint could go to another replica instead.
 const IDLE_PAUSE: Duration = Duration::from_secs(30);
 
 /// A hint and its receiver.
@@ -52,7 +57,8 @@ pub struct AddressedHint {
     pub object: Bytes,
     /// The digest of the envelope.
     pub digest: u64,
-    /// The node that must acknowledge the hint: its target, or a replica if the target is away for good or for too long.
+    /// The node that must acknowledge the hint: its target, or a replica if the target is away for good or for too
+    /// long.
     pub to: NodeId,
     /// The round trip to that node, if it is far away. Otherwise zero.
     pub distance: Duration,
@@ -72,7 +78,7 @@ pub struct AddressedHints {
     pub complete: bool,
 }
 
-/// Where the hints for a target can be sent.
+/// Where the hints for a target can be sent. The variants are ordered from worst to best.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DeliveryRoute {
     /// The hints cannot be sent at the moment.
@@ -127,36 +133,41 @@ pub enum Action {
 /// The state of the delivery to one target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum DeliveryPhase {
-    /// No pass begins before this time.
-    Resting(Duration),
+    /// No pass is running, and none begins before `until`.
+    Resting { until: Duration },
     /// A page is being read.
     Reading,
-    /// The hints that were read are being sent. The next page begins after `next`; `None` if there is none.
+    /// The hints that were read are being sent. The next page begins after the row `next`; `None` if there is no next
+    /// page.
     Sending { next: Option<Bytes> },
 }
 
-/// A hint in flight.
 #[derive(Clone, Debug)]
 struct InFlightHint {
     hint: AddressedHint,
-    since: Duration,
+    sent_at: Duration,
 }
 
+/// The delivery of the hints for one target, over any number of passes.
 #[derive(Clone, Debug)]
 struct Delivery {
     phase: DeliveryPhase,
+    /// The hints that were read and are waiting to be sent.
     queue: VecDeque<AddressedHint>,
+    /// The hints that were sent and have no result yet, by row key.
     in_flight: BTreeMap<Bytes, InFlightHint>,
     in_flight_bytes: usize,
-    /// Number of hints that are acknowledged and not removed yet.
+    /// The number of hints that are acknowledged and not removed yet.
     removing: usize,
     window: usize,
-    /// When the window was last reduced. Slow answers to hints that were sent before do not reduce it again.
+    /// When the window was last reduced. Slow responses to hints that were sent earlier do not reduce it again.
     narrowed_at: Duration,
     /// Nothing is sent before this time, because the target was busy.
     paused_until: Duration,
     backoff: Backoff,
+    /// The number of hints that the current pass has delivered.
     delivered: usize,
+    /// Whether a read or a send has failed in the current pass. The pass then sends no more hints.
     failed: bool,
     route: DeliveryRoute,
 }
@@ -164,7 +175,7 @@ struct Delivery {
 impl Default for Delivery {
     fn default() -> Self {
         Self {
-            phase: DeliveryPhase::Resting(Duration::ZERO),
+            phase: DeliveryPhase::Resting { until: Duration::ZERO },
             queue: VecDeque::new(),
             in_flight: BTreeMap::new(),
             in_flight_bytes: 0,
@@ -187,37 +198,35 @@ pub struct Handoff {
 }
 
 impl Handoff {
-    /// Starts the deliveries that are due. `targets` are the nodes that hints are kept for, and where these can be sent
-    /// now. Must be called often, and at once when a node comes back.
+    /// Starts the deliveries that are due. `targets` lists the nodes that hints are kept for, each with where its hints
+    /// can be sent now. Must be called often, and immediately when a node comes back.
     pub fn begin_due(&mut self, targets: &[(NodeId, DeliveryRoute)], now: Duration) -> Vec<Action> {
         self.deliveries.retain(|target, delivery| {
-            targets.iter().any(|(kept, _)| kept == target) || !matches!(delivery.phase, DeliveryPhase::Resting(_))
+            let has_hints = targets.iter().any(|(listed, _)| listed == target);
+            has_hints || !delivery.is_resting()
         });
+
         let mut actions = Vec::new();
-        for &(target, reach) in targets {
-            let active = self.active();
+        for &(target, route) in targets {
+            let has_room = self.active() < TARGETS_MAX;
             let delivery = self.deliveries.entry(target).or_default();
-            if reach > delivery.route {
-                // The target can be reached again, so earlier failures no longer matter.
-                delivery.backoff.reset();
-                delivery.paused_until = now;
-                if matches!(delivery.phase, DeliveryPhase::Resting(_)) {
-                    delivery.phase = DeliveryPhase::Resting(now);
-                }
+            delivery.set_route(route, now);
+
+            let is_due = matches!(delivery.phase, DeliveryPhase::Resting { until } if until <= now);
+            if route != DeliveryRoute::None && is_due && has_room {
+                delivery.begin_pass(target, &mut actions);
             }
-            delivery.route = reach;
-            let due = matches!(delivery.phase, DeliveryPhase::Resting(until) if until <= now);
-            if reach > DeliveryRoute::None && due && active < TARGETS_MAX {
-                delivery.begin(target, &mut actions);
-            }
+
+            // This resumes a pass that was paused because the target was busy.
             delivery.send(target, now, &mut actions);
         }
+
         actions
     }
 
     /// The number of targets that are being served.
     pub fn active(&self) -> usize {
-        self.deliveries.values().filter(|delivery| !matches!(delivery.phase, DeliveryPhase::Resting(_))).count()
+        self.deliveries.values().filter(|delivery| !delivery.is_resting()).count()
     }
 
     /// The number of hints in flight.
@@ -225,22 +234,25 @@ impl Handoff {
         self.deliveries.values().map(|delivery| delivery.in_flight.len()).sum()
     }
 
-    /// Takes a page that was read, or `None` if that failed.
+    /// Takes a page that was read, or `None` if the read failed.
     pub fn on_page(&mut self, target: NodeId, page: Option<AddressedHints>, now: Duration) -> Vec<Action> {
         let mut actions = Vec::new();
-        let Some(delivery) = self.deliveries.get_mut(&target).filter(|d| d.phase == DeliveryPhase::Reading) else {
+        let Some(delivery) = self.deliveries.get_mut(&target) else { return actions };
+        if delivery.phase != DeliveryPhase::Reading {
             return actions;
-        };
+        }
+
         let next = match page {
             Some(page) => {
                 delivery.queue.extend(page.hints);
-                page.last.filter(|_| !page.complete)
+                if page.complete { None } else { page.last }
             }
             None => {
                 delivery.failed = true;
                 None
             }
         };
+
         delivery.phase = DeliveryPhase::Sending { next };
         delivery.advance(target, now, &mut actions);
         actions
@@ -250,17 +262,18 @@ impl Handoff {
     pub fn on_sent(&mut self, target: NodeId, row: &Bytes, sent: SendResult, now: Duration) -> Vec<Action> {
         let mut actions = Vec::new();
         let Some(delivery) = self.deliveries.get_mut(&target) else { return actions };
-        let Some(InFlightHint { hint, since }) = delivery.in_flight.remove(row) else { return actions };
+        let Some(InFlightHint { hint, sent_at }) = delivery.in_flight.remove(row) else { return actions };
         delivery.in_flight_bytes -= hint.object.len();
+
         match sent {
             SendResult::Stored => {
-                delivery.adapt(since, hint.distance, now);
+                delivery.adapt_window(sent_at, hint.distance, now);
                 delivery.delivered += 1;
                 delivery.removing += 1;
                 actions.push(Action::Remove { target, row: hint.row, digest: hint.digest });
             }
             SendResult::Busy => {
-                delivery.narrow(now);
+                delivery.halve_window(now);
                 delivery.paused_until = now + BUSY_PAUSE;
                 delivery.queue.push_front(hint);
             }
@@ -269,94 +282,139 @@ impl Handoff {
                 delivery.queue.clear();
             }
         }
+
         delivery.advance(target, now, &mut actions);
         actions
     }
 
-    /// Notes that a removal is durable, or that it was not made.
+    /// Notes that the removal of a hint is durable, or that it was skipped.
     pub fn on_removed(&mut self, target: NodeId, now: Duration) -> Vec<Action> {
         let mut actions = Vec::new();
-        if let Some(delivery) = self.deliveries.get_mut(&target) {
-            delivery.removing = delivery.removing.saturating_sub(1);
-            delivery.advance(target, now, &mut actions);
-        }
+        let Some(delivery) = self.deliveries.get_mut(&target) else { return actions };
+
+        delivery.removing = delivery.removing.saturating_sub(1);
+        delivery.advance(target, now, &mut actions);
         actions
     }
 }
 
 impl Delivery {
-    fn begin(&mut self, target: NodeId, actions: &mut Vec<Action>) {
-        (self.delivered, self.failed, self.window) = (0, false, WINDOW_FIRST);
+    fn is_resting(&self) -> bool {
+        matches!(self.phase, DeliveryPhase::Resting { .. })
+    }
+
+    /// Whether the current pass may send further hints.
+    fn can_continue(&self) -> bool {
+        !self.failed && self.route != DeliveryRoute::None
+    }
+
+    fn set_route(&mut self, route: DeliveryRoute, now: Duration) {
+        // When the route improves, for example because the target is back, earlier failures no longer matter.
+        if route > self.route {
+            self.backoff.reset();
+            self.paused_until = now;
+            if self.is_resting() {
+                self.phase = DeliveryPhase::Resting { until: now };
+            }
+        }
+
+        self.route = route;
+    }
+
+    fn begin_pass(&mut self, target: NodeId, actions: &mut Vec<Action>) {
+        self.delivered = 0;
+        self.failed = false;
+        self.window = WINDOW_FIRST;
+
         self.phase = DeliveryPhase::Reading;
         actions.push(Action::Read { target, after: None });
     }
 
     /// Sends as many hints as allowed. Then reads the next page, or ends the pass after the last one.
     fn advance(&mut self, target: NodeId, now: Duration, actions: &mut Vec<Action>) {
-        if self.failed || self.route == DeliveryRoute::None {
+        if !self.can_continue() {
             self.queue.clear();
         }
         self.send(target, now, actions);
+
         let DeliveryPhase::Sending { next } = &mut self.phase else { return };
         if !self.queue.is_empty() {
             return;
         }
-        match next.take() {
-            Some(after) if !self.failed && self.route > DeliveryRoute::None => {
-                self.phase = DeliveryPhase::Reading;
-                actions.push(Action::Read { target, after: Some(after) });
-            }
-            // Wait until the last removal is on disk. Otherwise the next pass would find hints that were delivered.
-            _ if self.in_flight.is_empty() && self.removing == 0 => self.rest(now),
-            _ => {}
-        }
-    }
 
-    fn rest(&mut self, now: Duration) {
-        let pause = match (self.failed, self.delivered) {
-            (false, 1..) => {
-                self.backoff.reset();
-                Duration::ZERO
-            }
-            (false, 0) if self.route != DeliveryRoute::Target => IDLE_PAUSE,
-            // Nothing was sent although the target is reachable. Either its hints are not readable yet, or the target
-            // was away while the page was read.
-            (_, delivered) => {
-                if delivered > 0 {
-                    // The target answers, so what failed is tried again soon.
-                    self.backoff.reset();
-                }
-                self.backoff.next_pause()
-            }
-        };
-        self.phase = DeliveryPhase::Resting(now + pause);
-    }
-
-    fn send(&mut self, target: NodeId, now: Duration, actions: &mut Vec<Action>) {
-        if self.route == DeliveryRoute::None || self.failed || now < self.paused_until {
+        if let Some(after) = next.take()
+            && self.can_continue()
+        {
+            self.phase = DeliveryPhase::Reading;
+            actions.push(Action::Read { target, after: Some(after) });
             return;
         }
-        while self.in_flight.len() < self.window
-            && let Some(hint) = self.queue.front()
-            && (self.in_flight.is_empty() || self.in_flight_bytes + hint.object.len() <= BYTES_MAX)
+
+        // Wait until the last removal is on disk. Otherwise the next pass would find hints that were delivered.
+        if self.in_flight.is_empty() && self.removing == 0 {
+            self.end_pass(now);
+        }
+    }
+
+    fn end_pass(&mut self, now: Duration) {
+        // The receiver responds, so anything that failed is retried soon.
+        if self.delivered > 0 {
+            self.backoff.reset();
+        }
+
+        let pause = if self.failed {
+            self.backoff.next_pause()
+        } else if self.delivered > 0 {
+            Duration::ZERO
+        } else if self.route == DeliveryRoute::Target {
+            // Nothing was sent although the target is reachable. Either its hints are not readable yet, or the target
+            // was away while the page was read.
+            self.backoff.next_pause()
+        } else {
+            IDLE_PAUSE
+        };
+
+        self.phase = DeliveryPhase::Resting { until: now + pause };
+    }
+
+    /// Sends queued hints until the window is full or [`BYTES_MAX`] is reached.
+    fn send(&mut self, target: NodeId, now: Duration, actions: &mut Vec<Action>) {
+        if !self.can_continue() || now < self.paused_until {
+            return;
+        }
+
+        while self.has_room_for_next_hint()
+            && let Some(hint) = self.queue.pop_front()
         {
-            let Some(hint) = self.queue.pop_front() else { break };
             self.in_flight_bytes += hint.object.len();
-            self.in_flight.insert(hint.row.clone(), InFlightHint { hint: hint.clone(), since: now });
+            self.in_flight.insert(hint.row.clone(), InFlightHint { hint: hint.clone(), sent_at: now });
             actions.push(Action::Send { target, hint });
         }
     }
 
-    /// Allows one more hint in flight after a quick answer, and half as many after a slow one (O3).
-    fn adapt(&mut self, since: Duration, distance: Duration, now: Duration) {
-        if now.saturating_sub(since) <= SLOW + 2 * distance {
-            self.window = (self.window + 1).min(if distance.is_zero() { WINDOW_MAX } else { FAR_WINDOW_MAX });
-        } else if since >= self.narrowed_at {
-            self.narrow(now);
+    fn has_room_for_next_hint(&self) -> bool {
+        let Some(hint) = self.queue.front() else { return false };
+        if self.in_flight.len() >= self.window {
+            return false;
+        }
+
+        // A hint that is larger than the limit is sent alone.
+        self.in_flight.is_empty() || self.in_flight_bytes + hint.object.len() <= BYTES_MAX
+    }
+
+    /// Allows one more hint in flight after a quick response, and half as many after a slow one (O3).
+    fn adapt_window(&mut self, sent_at: Duration, distance: Duration, now: Duration) {
+        let is_quick = now.saturating_sub(sent_at) <= SLOW + 2 * distance;
+
+        if is_quick {
+            let window_max = if distance.is_zero() { WINDOW_MAX } else { FAR_WINDOW_MAX };
+            self.window = (self.window + 1).min(window_max);
+        } else if sent_at >= self.narrowed_at {
+            self.halve_window(now);
         }
     }
 
-    fn narrow(&mut self, now: Duration) {
+    fn halve_window(&mut self, now: Duration) {
         self.window = (self.window / 2).max(1);
         self.narrowed_at = now;
     }

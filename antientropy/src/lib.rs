@@ -1,36 +1,49 @@
-//! Background repair: replicas become equal without client traffic.
+//! Background repair, which makes the replicas of a key equal without any client traffic.
 //!
+//! The modules are state machines without network access or timers. Their *drivers* in `node/server/src/background`
+//! pass in events and the time, and carry out the actions that come back. Start reading at [`round`].
+//!
+//! - [`round`] compares the Merkle trees of two nodes that share keys, and repairs what differs (Dynamo, section 4.7).
+//!   The node that starts a round sends [`Question`]s, and the other node responds with [`answer`].
+//! - [`schedule`] starts regular rounds between every two such nodes, and [`throttle`] slows them down while client
+//!   requests are slow.
 //! - [`handoff`] delivers hints to the nodes that they are kept for.
-//! - [`round`] is an exchange in which two nodes that share keys compare their Merkle trees, and send each other what
-//!   differs (Dynamo, section 4.7). [`answer`] is the other side of it. [`schedule`] starts an exchange between every
-//!   two such nodes again and again, and [`throttle`] throttles it while clients have to wait.
-//! - [`refill`] applies to a node whose disk may lack writes that it acknowledged (restored, quarantined, an old copy).
-//!   It needs a complete round with every other replica before its reads count again.
-//! - [`transfer`] copies partitions to their new replicas, and removes them from nodes that own them no longer.
-//! - [`stability`] finds out what every replica of a partition has seen, so that deleted and expired objects can go.
+//! - [`refill`] restores a node whose disk may lack writes that it acknowledged, for example after a restore or after
+//!   damage. The affected partitions are *untrusted* until then, which means that their reads do not count.
+//! - [`transfer`] copies partitions to their new replicas, and removes them from their former replicas.
+//! - [`stability`] finds out what every replica of a partition has seen, so that deleted and expired objects can be
+//!   reaped.
 //! - [`backlog`] decides from hints and rounds which replicas are behind.
 //! - [`scrub`] schedules reading the whole disk, which finds damage in rows that no client reads.
 //!
-//! The invariants:
+//! # Invariants
 //!
-//! - **A1** A partition is trusted again only after a complete round with every other node that may own keys of it. While a
-//!   later region is away, it is trusted for the buckets whose replicas have all had their round.
+//! A *complete round* gives a node everything that its peer had when the round began. A *page* is the batch of rows in
+//! one message. A region is *later* than another if its nodes come later in a partition's replica list, so that buckets
+//! with a small N have no replicas there.
+//!
+//! - **A1** A partition is trusted again only after a complete round with every other node that may own keys of it.
+//!   While a later region is unreachable, it is trusted for the buckets whose replicas have all had their round.
 //! - **A2** Data that arrives is merged. Nothing is removed, except partitions that this node does not own (A7, A9).
-//! - **A3** Everything is bounded. A round has one outstanding question, and its answer is at most half a mebibyte and
-//!   one object more. A pair of nodes has one exchange at a time, and a refill has a few rounds beside it. A partition
-//!   that changes hands has one outstanding question, and one page that is being merged. Its pages may be four times as large.
-//! - **A4** Nothing is sent for a difference that does not last: a write in progress causes no repair.
-//! - **A5** A value is sent only to a node that lacks it; versions are compared first.
-//! - **A6** A tree that is not complete is not compared, and neither is a partition that is not trusted.
+//! - **A3** Everything is bounded. A round has one outstanding request, and the response is at most half a mebibyte
+//!   plus one object. A pair of nodes runs one scheduled round at a time, and a refill runs a few more. A partition
+//!   that is being transferred has one outstanding request, and one page that is being merged. Its pages may be four
+//!   times as large.
+//! - **A4** Nothing is sent for a difference that does not last, so a write in progress causes no repair.
+//! - **A5** Versions are compared first, so a value is sent only to a node that lacks it.
+//! - **A6** A partition is not compared while its tree is incomplete, or while it is untrusted.
 //! - **A7** A new replica begins with nothing, and then keeps what it acknowledges. It removes what it holds of a
-//!   partition before it installs the topology in which it begins to receive it, and never after that.
-//! - **A8** A copy is complete when the receiver has, durably, everything that each source held after the source had
-//!   installed the topology in which the copy began. If sources of a later region do not answer, the receiver distrusts the
-//!   partition instead, durably, and the copy is complete once it is trusted for the buckets without replicas there.
-//! - **A9** A node removes a partition that it owns no longer only after a replica has acknowledged all that it lacked.
-//! - **A10** A refusal, or what cannot be read, never counts as "nothing". A row that a node has seen and does not show
+//!   partition before it installs the topology in which it begins to receive the partition, and never afterwards.
+//! - **A8** A copy is complete when the receiver has durably stored everything that each source held after the source
+//!   had installed the topology in which the copy began. If sources in a later region do not respond, the receiver
+//!   durably distrusts the partition instead. The copy is then complete once the partition is trusted for the buckets
+//!   that have no replicas in that region.
+//! - **A9** A node removes a partition that it no longer owns only after a replica has acknowledged all the rows that
+//!   the replica lacked.
+//! - **A10** A refusal or an unreadable row never counts as "nothing". A row that a node has seen and does not list
 //!   counts as deleted, so the other replicas would remove their copies.
-//! - **A11** A round that has moved a costly page in vain waits for as long as its rows keep arriving in another way.
+//! - **A11** If a round has moved a costly page that the receiver already had, it waits for as long as its rows keep
+//!   arriving in another way.
 
 pub mod answer;
 pub mod backlog;

@@ -1,4 +1,6 @@
-//! Messages between nodes about hints. These types are the wire format (postcard).
+//! The messages with which one node asks another for the age of its oldest hint.
+//!
+//! These types are the wire format, encoded with postcard. The messages of repairs and transfers are in `question.rs`.
 
 use rondo_ring::PartitionId;
 use serde::{Deserialize, Serialize};
@@ -10,7 +12,7 @@ pub struct OldestHint {
     pub partition: Option<PartitionId>,
 }
 
-/// The answer to [`OldestHint`]. It is an age and not a time, because clocks differ.
+/// The response to [`OldestHint`]. It holds an age rather than a time, because the clocks of two nodes differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OldestHintAge {
     /// The age in ms, which may be too high but never too low. `None` if there is no hint.

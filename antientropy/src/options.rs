@@ -1,4 +1,6 @@
-//! Settings of anti-entropy.
+//! The `[anti_entropy]` section of a node's settings, with its defaults and valid ranges.
+//!
+//! The comments on the fields appear in the settings reference.
 
 use std::time::Duration;
 
@@ -65,8 +67,14 @@ impl AntiEntropyOptions {
             ("transfer_p99_percent", self.transfer_p99_percent, 110, 10_000),
             ("transfer_pause_ms_max", self.transfer_pause_ms_max, 0, 125),
         ];
-        let bad = ranges.into_iter().find(|&(_, value, min, max)| !(min..=max).contains(&value));
-        bad.map_or(Ok(()), |(setting, value, min, max)| Err(OptionError { setting, value, min, max }))
+
+        for (setting, value, min, max) in ranges {
+            if !(min..=max).contains(&value) {
+                return Err(OptionError { setting, value, min, max });
+            }
+        }
+
+        Ok(())
     }
 
     pub(crate) fn interval(&self) -> Duration {

@@ -1,10 +1,15 @@
-//! What a node that may have lost writes must do before its reads count again. For each partition, it needs a complete
-//! round with every other node that may own keys of it (docs/decisions/0005-refill-before-voting.md).
+//! Refills a node that may have lost writes, so that its reads can count again.
 //!
-//! The rounds are those of [`crate::round`] and only move what differs. A round that fails keeps what it has merged,
-//! and the next one continues from there. This state machine decides which round is due and which partitions are done.
-//! Near sources come first, so that far ones have little left to send. While a later region is away, the buckets without replicas
-//! there are trusted ahead of the others.
+//! The affected partitions are *untrusted*. Each needs a complete round ([`crate::round`]) with each of its *sources*,
+//! the other nodes that may own keys of it (A1, `docs/decisions/0005-refill-before-voting.md`). Rounds move only what
+//! differs. A round that fails keeps what it has merged, and the next one continues from there.
+//!
+//! The server calls [`Refill::next`] to learn which round to run, and which partitions to trust again. Near sources
+//! come first, so that far ones have little left to send.
+//!
+//! A bucket is stored on the first N nodes of a partition's replica list, so a bucket with a small N may have no
+//! replicas in a region that comes later in the list. While such a region is unreachable, the partition is *partly
+//! trusted*: reads count for those buckets, ahead of the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -48,13 +53,22 @@ struct UntrustedPartition {
     done: BTreeMap<NodeId, PartitionSyncStatus>,
     /// The worst that any source reported about its own data.
     sync_status: PartitionSyncStatus,
-    /// A source has not read all of its own disk yet. It may be another partition that is affected, so the next round
-    /// is about this partition alone.
+    /// Set if the source of the last round had not read all of its own disk yet. That may concern another partition of
+    /// the round, so the next round covers this partition alone.
     needs_own_round: bool,
-    /// For the end of each region but the last: its place, and the other replicas up to there.
-    regions: Vec<(ReplicationFactor, Vec<NodeId>)>,
-    /// The greatest N for which it is trusted already.
+    /// The parts of the replica list for which the partition can be partly trusted.
+    prefixes: Vec<ReplicaPrefix>,
+    /// The greatest N for which the partition is already trusted.
     n_trusted: Option<ReplicationFactor>,
+}
+
+/// The beginning of a partition's replica list, up to a point where the region changes.
+#[derive(Clone, Debug)]
+struct ReplicaPrefix {
+    /// The length of the prefix. Buckets with up to this N have no replicas beyond it.
+    n: ReplicationFactor,
+    /// The replicas in the prefix, except this node and members that were declared lost.
+    other_replicas: Vec<NodeId>,
 }
 
 impl UntrustedPartition {
@@ -65,30 +79,89 @@ impl UntrustedPartition {
             done: BTreeMap::new(),
             sync_status: PartitionSyncStatus::Complete,
             needs_own_round: false,
-            regions: Vec::new(),
+            prefixes: Vec::new(),
             n_trusted: None,
         }
     }
 
-    /// The greatest N whose other replicas have all sent their data, and lack nothing themselves.
-    fn n_refilled(&self) -> Option<ReplicationFactor> {
-        let has_sent = |replica: &NodeId| self.done.contains_key(replica);
-        let done = self.regions.iter().filter(|(_, replicas)| !replicas.is_empty() && replicas.iter().all(has_sent));
-        done.map(|(n, _)| *n).max().filter(|_| self.sync_status == PartitionSyncStatus::Complete)
+    /// Recomputes the sources and the prefixes from the current replicas.
+    fn follow(&mut self, view: &View, n_max: ReplicationFactor) {
+        let this = view.this();
+        let placement = view.placement_of(self.partition, n_max);
+        let read_set = placement.read_set();
+        let mut replicas: Vec<NodeId> = read_set.iter().copied().filter(|&node| !is_lost(view, node)).collect();
+
+        // Without another replica, there is nothing better than what this disk has left.
+        if replicas == [this] {
+            self.sync_status = PartitionSyncStatus::Recovered;
+        }
+
+        if placement.takes_writes(this) {
+            replicas.retain(|node| *node != this && !self.done.contains_key(node));
+            self.sources = replicas;
+        } else {
+            self.sources.clear();
+        }
+
+        self.prefixes = replica_prefixes(view, read_set);
     }
 
-    /// Notes a round that has succeeded. A source that lacks writes may have brought values that were deleted long ago. Only
-    /// a source with all its data knows that, so those are asked again.
+    /// The greatest N whose other replicas have all sent their data, and lack nothing themselves.
+    fn n_refilled(&self) -> Option<ReplicationFactor> {
+        if self.sync_status != PartitionSyncStatus::Complete {
+            return None;
+        }
+
+        let has_sent = |replica: &NodeId| self.done.contains_key(replica);
+        self.prefixes
+            .iter()
+            .filter(|prefix| !prefix.other_replicas.is_empty() && prefix.other_replicas.iter().all(has_sent))
+            .map(|prefix| prefix.n)
+            .max()
+    }
+
+    /// Notes a round that has succeeded.
     fn note_round(&mut self, source: NodeId, reported: PartitionSyncStatus) {
+        // A source that lacks writes may have sent values that were deleted long ago. Only a source with all its data
+        // knows that they were deleted, so the complete sources are asked again.
         if reported != PartitionSyncStatus::Complete {
             let complete = self.done.iter().filter(|(_, status)| **status == PartitionSyncStatus::Complete);
             self.sources.extend(complete.map(|(node, _)| *node));
             self.done.retain(|_, status| *status != PartitionSyncStatus::Complete);
         }
+
         self.sync_status = self.sync_status.max(reported);
         self.sources.retain(|&node| node != source);
         self.done.insert(source, reported);
     }
+}
+
+/// Whether a node was declared lost, or is not a member at all.
+fn is_lost(view: &View, node: NodeId) -> bool {
+    view.topology().member(node).is_none_or(|member| member.role == Role::Lost)
+}
+
+/// The prefixes of a replica list that end where the region changes.
+fn replica_prefixes(view: &View, replicas: &[NodeId]) -> Vec<ReplicaPrefix> {
+    let mut prefixes = Vec::new();
+
+    // During a resize, the store does not know which N a bucket has in each partition.
+    if view.topology().is_resizing() {
+        return prefixes;
+    }
+
+    for end in 1..replicas.len() {
+        if view.region(replicas[end - 1]) == view.region(replicas[end]) {
+            continue;
+        }
+        let Ok(n) = ReplicationFactor::new(end as u8) else { continue };
+
+        let is_source = |node: &NodeId| *node != view.this() && !is_lost(view, *node);
+        let other_replicas = replicas[..end].iter().copied().filter(is_source).collect();
+        prefixes.push(ReplicaPrefix { n, other_replicas });
+    }
+
+    prefixes
 }
 
 /// The state machine of a refill.
@@ -98,77 +171,76 @@ pub struct Refill {
     untrusted: Vec<UntrustedPartition>,
     /// Maximum number of partitions in one round.
     partitions_per_round: usize,
+    /// The number of rounds in progress.
     running: usize,
     /// The partitions of the running rounds.
     in_rounds: BTreeSet<PartitionId>,
-    /// Sources whose last round failed, and when to ask them again. Only one round at a time does so.
+    /// The sources whose last round failed, and when each may be asked again.
     paused: BTreeMap<NodeId, Duration>,
     distances: Distances,
-    /// The members of other regions that are down. A round with one would only keep its partitions from the near sources.
+    /// The members of other regions that are down. A round with one of them would only block its partitions, which the
+    /// near sources could refill meanwhile.
     away: BTreeSet<NodeId>,
 }
 
 impl Refill {
-    /// Creates a refill for all partitions that are not trusted now. `n_max` is the largest N of any bucket. A partition
-    /// in which this node owns no keys needs no round. A node that is becoming a replica needs one with each old replica.
-    /// Members that were declared lost have nothing to give.
+    /// Creates a refill for all partitions that are not trusted now. `n_max` is the largest N of any bucket.
+    ///
+    /// A partition in which this node owns no keys needs no round. A node that is becoming a replica needs one with
+    /// each old replica. Members that were declared lost are not asked.
     pub fn new(store: &Store, view: &View, n_max: ReplicationFactor) -> Self {
-        let mut refill = Self::of([], LEAVES_MAX / store.merkle().leaf_count().unwrap_or(LEAVES_MAX));
+        let leaves_per_partition = store.merkle().leaf_count().unwrap_or(LEAVES_MAX);
+        let mut refill = Self::of([], LEAVES_MAX / leaves_per_partition);
+
         refill.take_up(store.recovery().untrusted(), view, n_max);
         refill
     }
 
-    /// Adds the `untrusted` partitions that this refill lacks: those that have lost rows since, and those that could not be
-    /// trusted yet. Call it about once a second, so that they do not wait for the sources of other partitions.
+    /// Adds the `untrusted` partitions that are not in this refill: those that have lost rows since it began, and those
+    /// that could not be trusted yet. Call it about once a second, so that they do not wait for the sources of other
+    /// partitions.
     pub fn take_up(&mut self, untrusted: Vec<PartitionId>, view: &View, n_max: ReplicationFactor) {
         let known: BTreeSet<PartitionId> = self.untrusted.iter().map(|entry| entry.partition).collect();
-        let new = untrusted.into_iter().filter(|p| !known.contains(p) && !self.in_rounds.contains(p));
-        self.untrusted.extend(new.map(|partition| UntrustedPartition::new(partition, Vec::new())));
+
+        for partition in untrusted {
+            if !known.contains(&partition) && !self.in_rounds.contains(&partition) {
+                self.untrusted.push(UntrustedPartition::new(partition, Vec::new()));
+            }
+        }
+
         self.follow(view, n_max);
     }
 
-    /// Takes the present replicas of the partitions. Call it whenever the topology has changed: a partition can change hands
-    /// during a refill, and a node that owns it no longer refuses every further round.
+    /// Takes the current replicas of the partitions. Call it whenever the topology has changed: a partition can move
+    /// during a refill, and a former replica refuses every further round.
     pub fn follow(&mut self, view: &View, n_max: ReplicationFactor) {
         self.distances.clone_from(view.distances());
+
         let is_away =
             |node: &NodeId| view.liveness(*node) == Liveness::Down && view.region(*node) != view.region(view.this());
         self.away = view.topology().members().iter().map(|member| member.id).filter(is_away).collect();
-        let is_lost = |node: NodeId| view.topology().member(node).is_none_or(|member| member.role == Role::Lost);
+
         for entry in &mut self.untrusted {
-            let placement = view.placement_of(entry.partition, n_max);
-            let replicas: Vec<NodeId> = placement.read_set().iter().copied().filter(|&node| !is_lost(node)).collect();
-            // Without another replica, there is nothing better than what this disk has left.
-            if replicas == [view.this()] {
-                entry.sync_status = PartitionSyncStatus::Recovered;
-            }
-            let is_missing = |node: &NodeId| *node != view.this() && !entry.done.contains_key(node);
-            let takes_writes = placement.takes_writes(view.this());
-            entry.sources = replicas.into_iter().filter(|node| takes_writes && is_missing(node)).collect();
-            let row = placement.read_set();
-            let others =
-                |end: usize| row[..end].iter().copied().filter(|&it| it != view.this() && !is_lost(it)).collect();
-            let ends = (1..row.len()).filter(|&end| view.region(row[end - 1]) != view.region(row[end]));
-            // In a resize, the store does not know which N a bucket has in each partition.
-            let ends = ends.filter(|_| !view.topology().is_resizing());
-            entry.regions =
-                ends.filter_map(|end| Some((ReplicationFactor::new(end as u8).ok()?, others(end)))).collect();
+            entry.follow(view, n_max);
         }
     }
 
-    /// Drops the partitions whose partial trust the store has refused or withdrawn. They may have lost rows since their rounds, so
-    /// [`take_up`](Self::take_up) begins them again. `partly`: those that the store trusts in part.
+    /// Drops the partitions whose partial trust the store has refused or withdrawn. They may have lost rows since their
+    /// rounds, so [`take_up`](Self::take_up) begins them again. `partly` has the partitions that the store trusts in
+    /// part, each with the greatest trusted N.
     pub fn follow_store(&mut self, partly: &BTreeMap<PartitionId, u8>) {
-        let holds = |entry: &UntrustedPartition, n: ReplicationFactor| partly.get(&entry.partition) >= Some(&n.get());
-        self.untrusted.retain(|entry| entry.n_trusted.is_none_or(|n| holds(entry, n)));
+        self.untrusted.retain(|entry| match entry.n_trusted {
+            Some(n) => partly.get(&entry.partition).is_some_and(|&n_in_store| n_in_store >= n.get()),
+            None => true,
+        });
     }
 
+    /// Creates a refill for these partitions, each with its sources.
     fn of(partitions: impl IntoIterator<Item = (PartitionId, Vec<NodeId>)>, partitions_per_round: usize) -> Self {
+        let untrusted = partitions.into_iter().map(|(partition, sources)| UntrustedPartition::new(partition, sources));
+
         Self {
-            untrusted: partitions
-                .into_iter()
-                .map(|(partition, from)| UntrustedPartition::new(partition, from))
-                .collect(),
+            untrusted: untrusted.collect(),
             in_rounds: BTreeSet::new(),
             partitions_per_round: partitions_per_round.max(1),
             running: 0,
@@ -194,64 +266,108 @@ impl Refill {
         if let Some(step) = self.trust_partly() {
             return step;
         }
-        let due = if self.running < ROUNDS_MAX { self.due(now) } else { None };
-        due.map_or(NextStep::Wait(now + RETRY_AFTER), |(first, source)| self.begin(first, source, now))
+
+        if self.running < ROUNDS_MAX
+            && let Some((first, source)) = self.first_due(now)
+        {
+            return self.begin_round(first, source, now);
+        }
+
+        NextStep::Wait(now + RETRY_AFTER)
     }
 
+    /// Trusts all partitions that need no further round and have this status.
     fn trust(&mut self, sync_status: PartitionSyncStatus) -> NextStep {
         let is_done = |entry: &UntrustedPartition| entry.sources.is_empty() && entry.sync_status == sync_status;
+
         let done = self.untrusted.iter().filter(|entry| is_done(entry)).map(|entry| entry.partition).collect();
         self.untrusted.retain(|entry| !is_done(entry));
+
         NextStep::Trust(done, sync_status)
     }
 
-    /// Trusts what is refilled of the partitions that wait for a source which does not answer.
+    /// Partly trusts the first partition that qualifies, together with all others that qualify for the same N.
     fn trust_partly(&mut self) -> Option<NextStep> {
-        let is_silent = |source: &NodeId| self.away.contains(source) || self.paused.contains_key(source);
-        let due = |entry: &UntrustedPartition| {
-            entry.n_refilled().filter(|n| Some(*n) > entry.n_trusted && entry.sources.iter().any(is_silent))
-        };
-        let (n, mut partitions) = (self.untrusted.iter().find_map(due)?, Vec::new());
-        for entry in self.untrusted.iter_mut().filter(|entry| due(entry) == Some(n)) {
-            entry.n_trusted = Some(n);
-            partitions.push(entry.partition);
+        let n = self.untrusted.iter().find_map(|entry| self.n_to_trust(entry))?;
+
+        let mut partitions = Vec::new();
+        for index in 0..self.untrusted.len() {
+            if self.n_to_trust(&self.untrusted[index]) == Some(n) {
+                let entry = &mut self.untrusted[index];
+                entry.n_trusted = Some(n);
+                partitions.push(entry.partition);
+            }
         }
+
         Some(NextStep::TrustPartly(partitions, n))
     }
 
-    /// The first partition that waits for a source that may be asked now, with that source.
-    fn due(&self, now: Duration) -> Option<(usize, NodeId)> {
-        let waiting = self.untrusted.iter().enumerate().filter(|(_, entry)| !self.in_rounds.contains(&entry.partition));
-        let mut due = waiting.filter_map(|(at, entry)| Some((at, self.nearest(entry, now)?)));
-        due.next()
+    /// The N up to which a partition should now be trusted, if it is waiting for a source that does not respond.
+    fn n_to_trust(&self, entry: &UntrustedPartition) -> Option<ReplicationFactor> {
+        let n = entry.n_refilled()?;
+        if entry.n_trusted.is_some_and(|n_trusted| n_trusted >= n) {
+            return None;
+        }
+
+        let is_silent = |source: &NodeId| self.away.contains(source) || self.paused.contains_key(source);
+        if entry.sources.iter().any(is_silent) { Some(n) } else { None }
+    }
+
+    /// The index of the first partition for which a round can begin now, with the source for that round.
+    fn first_due(&self, now: Duration) -> Option<(usize, NodeId)> {
+        for (index, entry) in self.untrusted.iter().enumerate() {
+            if !self.in_rounds.contains(&entry.partition)
+                && let Some(source) = self.nearest_source(entry, now)
+            {
+                return Some((index, source));
+            }
+        }
+
+        None
     }
 
     /// The nearest source of a partition that may be asked now.
-    fn nearest(&self, entry: &UntrustedPartition, now: Duration) -> Option<NodeId> {
+    fn nearest_source(&self, entry: &UntrustedPartition, now: Duration) -> Option<NodeId> {
         let may_be_asked =
             |node: &NodeId| !self.away.contains(node) && self.paused.get(node).is_none_or(|&until| until <= now);
+
+        // Near nodes have no entry in `distances`, and `None` sorts first.
         entry.sources.iter().copied().filter(may_be_asked).min_by_key(|node| self.distances.get(node))
     }
 
-    fn begin(&mut self, first: usize, source: NodeId, now: Duration) -> NextStep {
+    /// Begins a round with `source` for the partition at index `first`, and for later ones that can share the round.
+    fn begin_round(&mut self, first: usize, source: NodeId, now: Duration) -> NextStep {
         let partitions_max = if self.untrusted[first].needs_own_round { 1 } else { self.partitions_per_round };
-        let fits =
-            |entry: &&UntrustedPartition| !self.in_rounds.contains(&entry.partition) && entry.sources.contains(&source);
-        let has_no_nearer = |entry: &&UntrustedPartition| {
-            self.nearest(entry, now).is_some_and(|node| self.distances.get(&node) == self.distances.get(&source))
-        };
-        let alike = self.untrusted[first..].iter().filter(fits).filter(has_no_nearer).take(partitions_max);
-        let partitions: Vec<PartitionId> = alike.map(|entry| entry.partition).collect();
+        let partitions: Vec<PartitionId> = self.untrusted[first..]
+            .iter()
+            .filter(|entry| self.can_join_round(entry, source, now))
+            .take(partitions_max)
+            .map(|entry| entry.partition)
+            .collect();
+
         self.in_rounds.extend(&partitions);
         self.running += 1;
+
+        // A source that has failed gets only one round at a time, so it stays paused until this round ends.
         if let Some(until) = self.paused.get_mut(&source) {
             *until = Duration::MAX;
         }
+
         NextStep::Round(source, partitions)
     }
 
+    /// Whether a partition is idle, needs a round with `source`, and has no nearer source to ask first.
+    fn can_join_round(&self, entry: &UntrustedPartition, source: NodeId, now: Duration) -> bool {
+        if self.in_rounds.contains(&entry.partition) || !entry.sources.contains(&source) {
+            return false;
+        }
+
+        let Some(nearest) = self.nearest_source(entry, now) else { return false };
+        self.distances.get(&nearest) == self.distances.get(&source)
+    }
+
     /// Notes that a round has ended. `reported` is what the source reported about its own data, or `None` if the round
-    /// failed. A source that has not read all of its own disk yet must be asked again.
+    /// failed.
     pub fn on_round_ended(
         &mut self,
         source: NodeId,
@@ -261,26 +377,34 @@ impl Refill {
     ) {
         self.running -= 1;
         self.in_rounds.retain(|partition| !partitions.contains(partition));
-        let passed = reported.filter(|&sync_status| sync_status != PartitionSyncStatus::Recovering);
+
+        let untrusted = std::mem::take(&mut self.untrusted);
         let (mut in_round, mut others): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.untrusted).into_iter().partition(|entry| partitions.contains(&entry.partition));
+            untrusted.into_iter().partition(|entry| partitions.contains(&entry.partition));
+
+        // A source that has not read all of its own disk yet must be asked again, as if the round had failed.
+        let is_source_recovering = reported == Some(PartitionSyncStatus::Recovering);
         for entry in &mut in_round {
-            entry.needs_own_round = reported == Some(PartitionSyncStatus::Recovering);
-            if let Some(sync_status) = passed {
+            entry.needs_own_round = is_source_recovering;
+        }
+
+        if let Some(sync_status) = reported
+            && !is_source_recovering
+        {
+            for entry in &mut in_round {
                 entry.note_round(source, sync_status);
             }
-        }
-        match passed {
-            Some(_) => {
-                self.paused.remove(&source);
-                in_round.append(&mut others);
-                self.untrusted = in_round;
-            }
-            None => {
-                self.paused.insert(source, now + RETRY_AFTER);
-                others.append(&mut in_round);
-                self.untrusted = others;
-            }
+            self.paused.remove(&source);
+
+            // The partitions of the round go to the front, so they get their remaining rounds next.
+            in_round.append(&mut others);
+            self.untrusted = in_round;
+        } else {
+            self.paused.insert(source, now + RETRY_AFTER);
+
+            // The partitions of the round go to the back, so they do not hold up the others.
+            others.append(&mut in_round);
+            self.untrusted = others;
         }
     }
 }

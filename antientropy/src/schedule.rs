@@ -1,9 +1,13 @@
-//! The schedule of exchanges: which pair of nodes compares its data, and when.
+//! Decides when this node starts an anti-entropy round with each of the nodes that it shares keys with.
 //!
-//! The node with the smaller id starts the exchanges of a pair, so the pair never has two at a time. The other node can
-//! ask it to start one soon.
+//! The server calls [`Schedule::next`] to get the peer that is due, runs a round with it (also called an *exchange*),
+//! and reports the outcome. The node with the smaller id starts the rounds of a pair, so the pair never runs two at a
+//! time. The other node can ask it to start one soon.
 //!
-//! Rows should cross a long link once. So far pairs compare less often, and not while either node gets rows in another way.
+//! A round is *put off* while it would send rows that are already on their way:
+//! - This node keeps many hints for the peer, and is making progress in delivering them.
+//! - The peer is *far*, which means that its measured round trip is long, and this node is receiving missed rows from
+//!   hints or from another round. A row should cross a long link only once, so far pairs also compare less often.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +32,8 @@ const BACKOFF_FACTOR_MAX: u32 = 64;
 const FAR_INTERVALS: u32 = 4;
 /// Rows count as arriving for this long after the last ones.
 const ARRIVING_FOR: Duration = Duration::from_secs(3);
-/// How long a far pair is put off at most, because rows arrive in another way. Hints that make no progress get as long.
+/// The longest time for which a round is put off, either for rows that arrive in another way or for hints that make no
+/// progress.
 const PUT_OFF_MAX: Duration = Duration::from_secs(30);
 /// A round would send the same rows as the hints for a node. From this size on, that is worth waiting for.
 const MANY_HINT_BYTES: u64 = 256 << 10;
@@ -58,16 +63,20 @@ struct Peer {
     /// Whether this node starts the exchanges.
     initiates: bool,
     alive: bool,
+    /// Whether a round with the peer is in progress.
     running: bool,
+    /// When the next round is due.
     due: Duration,
     is_far: bool,
-    /// A far node is not compared before this time either.
+    /// If the peer is far, the next round also waits until this time.
     due_if_far: Duration,
+    /// Since when rounds with a far peer are put off because rows arrive in another way.
     put_off_since: Option<Duration>,
     /// Set while this node keeps many hints for the peer.
     hints: Option<HintProgress>,
-    /// Number of rounds in a row without success or progress.
+    /// The number of consecutive rounds without success or progress.
     fruitless_rounds: u32,
+    /// The [`RoundOutcome::fingerprint`] of the last round.
     fingerprint: u64,
     pair_state: PairState,
     /// The configuration when the current round began.
@@ -87,11 +96,11 @@ struct HintProgress {
 pub struct Schedule {
     this: NodeId,
     options: AntiEntropyOptions,
-    /// Identifies the layout and the N of all buckets, which determine what a pair shares. Explanations of differences
-    /// are valid only for one configuration.
+    /// Identifies the layout and the N of all buckets, which determine the keys that a pair shares. The differences
+    /// that rounds ignore ([`PairState::explained`]) must be examined again when it changes.
     configuration: u64,
     peers: BTreeMap<NodeId, Peer>,
-    /// How and when rows have last arrived.
+    /// How and when rows that this node had missed last arrived.
     supply: Option<(Supply, Duration)>,
 }
 
@@ -101,31 +110,36 @@ impl Schedule {
         Self { this, options, configuration: 0, peers: BTreeMap::new(), supply: None }
     }
 
-    /// Sets the nodes that share keys with this one, and whether each of them answers. `configuration` identifies the
-    /// layout and the N of all buckets. A node that answers again is compared at once, unless it is far. Then its hints come
-    /// first, and the pairs of a region that is back begin at different times.
+    /// Sets the nodes that share keys with this one, and whether each of them is alive. `configuration` identifies the
+    /// layout and the N of all buckets. A node that comes back is compared immediately, unless it is far.
     pub fn set_peers(&mut self, peers: &[(NodeId, bool)], configuration: u64, now: Duration) {
-        let changed = self.configuration != configuration;
+        let has_configuration_changed = self.configuration != configuration;
         self.configuration = configuration;
+
         self.peers.retain(|id, peer| peer.running || peers.iter().any(|(other, _)| other == id));
+
         for &(id, alive) in peers {
-            let begins = self.this < id;
-            let peer = self.peers.entry(id).or_insert_with(|| Peer::new(begins, now));
-            if alive && !peer.alive {
+            let initiates = self.this < id;
+            let peer = self.peers.entry(id).or_insert_with(|| Peer::new(initiates, now));
+
+            let has_returned = alive && !peer.alive;
+            if has_returned {
                 peer.expedite(now);
-                let (wait, turn) = (self.options.interval() * FAR_INTERVALS, (self.this.0 ^ id.0) as u8);
-                peer.due_if_far = now + (wait + wait * turn.into() / 256).min(PUT_OFF_MAX);
+                peer.due_if_far = now + far_delay_after_return(self.this, id, self.options.interval());
             }
             peer.alive = alive;
-            if changed {
+
+            if has_configuration_changed {
                 peer.pair_state.explained.clear();
             }
         }
     }
 
-    /// Sets which of these nodes are far away.
+    /// Sets which peers are far away.
     pub fn set_distances(&mut self, distances: &Distances) {
-        self.peers.iter_mut().for_each(|(id, peer)| peer.is_far = distances.contains_key(id));
+        for (id, peer) in &mut self.peers {
+            peer.is_far = distances.contains_key(id);
+        }
     }
 
     /// Notes that rows arrive which this node has missed.
@@ -147,9 +161,11 @@ impl Schedule {
         }
     }
 
-    /// Returns whether an exchange with this node has to wait, whichever side would start it.
+    /// Returns whether an exchange with the node `id` has to wait, whichever side would start it.
     pub fn puts_off(&mut self, id: NodeId, now: Duration) -> bool {
         let Some(peer) = self.peers.get_mut(&id) else { return false };
+
+        // The round would send the same rows as the hints that are being delivered.
         if peer.hints.is_some_and(|hints| now < hints.at + PUT_OFF_MAX) {
             return true;
         }
@@ -157,80 +173,79 @@ impl Schedule {
             return false;
         }
 
-        let has_other = self.supply.is_some_and(|(supply, at)| supply != Supply::Round(id) && now < at + ARRIVING_FOR);
+        let has_other_supply =
+            self.supply.is_some_and(|(supply, at)| supply != Supply::Round(id) && now < at + ARRIVING_FOR);
         let since = peer.put_off_since.unwrap_or(now);
-        peer.put_off_since = (has_other && now < since + PUT_OFF_MAX).then_some(since);
-        peer.put_off_since.is_some()
+        let is_put_off = has_other_supply && now < since + PUT_OFF_MAX;
+
+        peer.put_off_since = if is_put_off { Some(since) } else { None };
+        is_put_off
     }
 
-    /// The node whose exchange is due first, and when. Far nodes take long, so they leave room for near ones.
+    /// The node whose exchange is due first, and when. `None` if no exchange can start until a running one ends.
     fn first_due(&self) -> Option<(NodeId, Duration)> {
-        let has_far = self.peers.values().any(|peer| peer.running && peer.is_far);
-        let ready = |peer: &Peer| peer.initiates && peer.alive && !peer.running && !(has_far && peer.is_far);
-        let first = self.peers.iter().filter(|(_, peer)| ready(peer)).min_by_key(|(_, peer)| (peer.due(), peer.is_far));
-        first.filter(|_| self.running() < RUNNING_MAX).map(|(&id, peer)| (id, peer.due()))
+        if self.running() >= RUNNING_MAX {
+            return None;
+        }
+
+        // Rounds with far nodes take long. Only one runs at a time, which leaves room for near nodes.
+        let is_far_round_running = self.peers.values().any(|peer| peer.running && peer.is_far);
+        let may_start = |peer: &Peer| peer.is_ready() && !(peer.is_far && is_far_round_running);
+
+        let candidates = self.peers.iter().filter(|(_, peer)| may_start(peer));
+        let (&id, peer) = candidates.min_by_key(|(_, peer)| (peer.due(), peer.is_far))?;
+        Some((id, peer.due()))
     }
 
-    /// The next node to start an exchange with, and the memory of the last one.
+    /// The next node to start an exchange with, and the state that the previous round with it left behind.
     /// [`on_round_ended`](Self::on_round_ended) must follow.
     pub fn next(&mut self, now: Duration) -> Option<(NodeId, PairState)> {
         loop {
-            let (id, _) = self.first_due().filter(|(_, due)| *due <= now)?;
+            let (id, due) = self.first_due()?;
+            if due > now {
+                return None;
+            }
+
             let is_put_off = self.puts_off(id, now);
             let peer = self.peers.get_mut(&id)?;
-            if !is_put_off {
-                (peer.running, peer.began_configuration) = (true, self.configuration);
-                return Some((id, std::mem::take(&mut peer.pair_state)));
+            if is_put_off {
+                peer.due = now + PUT_OFF_STEP;
+                peer.due_if_far = now + ARRIVING_FOR;
+                continue;
             }
-            peer.due = now + PUT_OFF_STEP;
-            peer.due_if_far = now + ARRIVING_FOR;
+
+            peer.running = true;
+            peer.began_configuration = self.configuration;
+            return Some((id, std::mem::take(&mut peer.pair_state)));
         }
     }
 
-    /// Takes the result of a round.
+    /// Takes the result of a round, and schedules the next round with the same node.
     pub fn on_round_ended(&mut self, id: NodeId, outcome: RoundOutcome, now: Duration) {
-        let interval = self.options.interval();
         let Some(peer) = self.peers.get_mut(&id) else { return };
         peer.running = false;
-        let repaired = outcome.succeeded && outcome.keys_differing > 0;
-        let progress = repaired && outcome.fingerprint != peer.fingerprint;
+        peer.schedule_next_round(&outcome, self.options.interval(), now);
+
         let agreed = outcome.pair_state.in_sync;
-        // Some partition could not be compared, for example because a tree is not built yet.
-        let incomplete = outcome.succeeded && !outcome.complete;
-        let is_fruitless = !outcome.succeeded || incomplete || (repaired && !progress);
-        peer.fruitless_rounds = if is_fruitless { peer.fruitless_rounds.saturating_add(1) } else { 0 };
-        peer.fingerprint = outcome.fingerprint;
         if outcome.succeeded {
             peer.sync_status.in_sync = agreed;
         }
         if agreed {
             peer.sync_status.last_success = Some(now);
         }
-        let roots = Duration::from_secs(1) * outcome.roots as u32 / ROOTS_PER_SECOND;
-        let lengthened = |pause: Duration| {
-            Backoff::new(pause, pause.saturating_mul(BACKOFF_FACTOR_MAX)).pause(peer.fruitless_rounds)
-        };
-        peer.due = match () {
-            () if progress => now,
-            () if !outcome.succeeded => now + lengthened(RETRY_AFTER),
-            () if repaired => now + lengthened(interval),
-            () if incomplete => now + lengthened(RETRY_AFTER).min(interval).max(roots),
-            () => now + interval.max(roots),
-        };
-        if outcome.succeeded && !progress && !incomplete {
-            peer.due_if_far = now + interval * FAR_INTERVALS;
-        }
+
         peer.pair_state = outcome.pair_state;
         if peer.began_configuration != self.configuration {
             peer.pair_state.explained.clear();
         }
     }
 
-    /// Notes that the other node has started an exchange. `in_sync`: the two nodes agreed after the last one, or agree
-    /// now.
+    /// Notes that the other node has started an exchange. `in_sync` says whether the two nodes agreed after their last
+    /// exchange, or agree now.
     pub fn on_peer_exchange(&mut self, id: NodeId, in_sync: bool, now: Duration) {
-        let begins = self.this < id;
-        let peer = self.peers.entry(id).or_insert_with(|| Peer::new(begins, now));
+        let initiates = self.this < id;
+        let peer = self.peers.entry(id).or_insert_with(|| Peer::new(initiates, now));
+
         peer.sync_status.in_sync = in_sync;
         if in_sync {
             peer.sync_status.last_success = Some(now);
@@ -285,14 +300,66 @@ impl Peer {
         }
     }
 
+    /// Whether this node could start a round with the peer once it is due.
+    fn is_ready(&self) -> bool {
+        self.initiates && self.alive && !self.running
+    }
+
+    fn schedule_next_round(&mut self, outcome: &RoundOutcome, interval: Duration, now: Duration) {
+        let has_repaired = outcome.succeeded && outcome.keys_differing > 0;
+        // If a round finds exactly the same differences as the previous one, the previous repair had no effect.
+        let has_progressed = has_repaired && outcome.fingerprint != self.fingerprint;
+        let is_stuck = has_repaired && !has_progressed;
+        // Some partition could not be compared, for example because its tree is not built yet.
+        let is_incomplete = outcome.succeeded && !outcome.complete;
+
+        let is_fruitless = !outcome.succeeded || is_incomplete || is_stuck;
+        self.fruitless_rounds = if is_fruitless { self.fruitless_rounds.saturating_add(1) } else { 0 };
+        self.fingerprint = outcome.fingerprint;
+
+        let pause_for_roots = Duration::from_secs(1) * outcome.roots as u32 / ROOTS_PER_SECOND;
+        let pause = if has_progressed {
+            Duration::ZERO
+        } else if !outcome.succeeded {
+            self.with_backoff(RETRY_AFTER)
+        } else if is_stuck {
+            self.with_backoff(interval)
+        } else if is_incomplete {
+            self.with_backoff(RETRY_AFTER).min(interval).max(pause_for_roots)
+        } else {
+            interval.max(pause_for_roots)
+        };
+        self.due = now + pause;
+
+        if outcome.succeeded && !has_progressed && !is_incomplete {
+            self.due_if_far = now + interval * FAR_INTERVALS;
+        }
+    }
+
+    /// Doubles a pause for each fruitless round, up to [`BACKOFF_FACTOR_MAX`] times its length.
+    fn with_backoff(&self, pause: Duration) -> Duration {
+        Backoff::new(pause, pause.saturating_mul(BACKOFF_FACTOR_MAX)).pause(self.fruitless_rounds)
+    }
+
     fn expedite(&mut self, now: Duration) {
         self.fruitless_rounds = 0;
-        (self.due, self.due_if_far) = (now, now);
+        self.due = now;
+        self.due_if_far = now;
     }
 
     fn due(&self) -> Duration {
         if self.is_far { self.due.max(self.due_if_far) } else { self.due }
     }
+}
+
+/// How long the first round waits after a far peer has come back, so that hints are delivered first. The delay depends
+/// on the two ids, so that the pairs of a returning region do not all begin at once.
+fn far_delay_after_return(this: NodeId, peer: NodeId, interval: Duration) -> Duration {
+    let far_interval = interval * FAR_INTERVALS;
+    let stagger_in_256ths = (this.0 ^ peer.0) as u8;
+    let stagger = far_interval * stagger_in_256ths.into() / 256;
+
+    (far_interval + stagger).min(PUT_OFF_MAX)
 }
 
 #[cfg(test)]

@@ -1,7 +1,11 @@
-//! The schedule of the scrub: when the next part of the disk is read and checked. The scrub finds damage in rows that
-//! no client reads, while other replicas still have them. It also erases deleted values from the files.
-//! A pass over the disk is spread over its time. It is faster if
-//! it is late, and makes no pauses if it was requested.
+//! Schedules the scrub, which reads and checks everything on a node's disk.
+//!
+//! The scrub finds damage in rows that no client reads, while other replicas still have them. It also erases deleted
+//! values from the files. One *pass* covers the whole disk in *steps* of [`STEP_BYTES`]. The server carries out the
+//! steps, and [`Scrub`] tells it when the next one is due.
+//!
+//! The steps are spread evenly over the time that is left for the pass, so a pass that is late reads faster. A pass
+//! that an operator has requested makes no pauses.
 
 use std::time::Duration;
 
@@ -9,7 +13,7 @@ use rondo_storage::engine::ScrubProgress;
 
 /// Bytes that are read in one step.
 pub const STEP_BYTES: u64 = 1 << 20;
-/// Time from a start to the first step, because other work comes first then.
+/// The time from the start of the process to the first step. A node that has just started has more urgent work.
 const START_DELAY: Duration = Duration::from_secs(60);
 /// Maximum pause between two steps. The disk may fill up during a pause.
 const PAUSE_MAX: Duration = Duration::from_secs(3_600);
@@ -22,11 +26,11 @@ const DAY: Duration = Duration::from_secs(24 * 3_600);
 /// The schedule of the scrub. Times are those of a monotonic clock.
 #[derive(Clone, Debug)]
 pub struct Scrub {
-    /// The time for one pass; zero if a pass is only made on request.
-    pass: Duration,
+    /// The time allowed for one pass; zero if passes are made only on request.
+    pass_duration: Duration,
     /// When the current pass must be complete.
-    due: Duration,
-    next: Duration,
+    pass_deadline: Duration,
+    next_step_at: Duration,
     /// Bytes that the current pass has not read yet; `None` before the first step.
     left_bytes: Option<u64>,
     /// Whether the first step of the current pass has begun.
@@ -37,15 +41,19 @@ pub struct Scrub {
 }
 
 impl Scrub {
-    /// `since_last`: the time since the last complete pass, in this process or an earlier one. A process that is
-    /// restarted often reads faster the longer that is ago, so that a pass is completed at last.
+    /// Creates a schedule with one pass in `days` days. `since_last` is the time since the last complete pass, in this
+    /// process or an earlier one.
+    ///
+    /// A restart begins the pass again. The older the last complete pass is, the faster the new one reads, so that even
+    /// a node that restarts often completes a pass eventually.
     pub fn new(days: u32, since_last: Option<Duration>, now: Duration) -> Self {
-        let pass = days * DAY;
-        let due = now + pass.saturating_sub(since_last.unwrap_or_default());
+        let pass_duration = days * DAY;
+        let time_left = pass_duration.saturating_sub(since_last.unwrap_or_default());
+
         Self {
-            pass,
-            due,
-            next: now + START_DELAY,
+            pass_duration,
+            pass_deadline: now + time_left,
+            next_step_at: now + START_DELAY,
             left_bytes: None,
             has_begun: false,
             checked_bytes: 0,
@@ -53,40 +61,47 @@ impl Scrub {
         }
     }
 
-    /// When the next step is due; `None` if a pass is only made on request.
+    /// When the next step is due; `None` if passes are made only on request, and none is requested.
     pub fn wake_at(&self) -> Option<Duration> {
-        (self.requested_passes > 0 || !self.pass.is_zero()).then_some(self.next)
+        if self.pass_duration.is_zero() && !self.is_requested() {
+            return None;
+        }
+
+        Some(self.next_step_at)
     }
 
-    /// Requests a complete pass without pauses. If a pass is under way, it is finished first, because the part that it
-    /// has read must be read again.
+    /// Requests a complete pass without pauses. If a pass is under way, it is finished first and another one follows,
+    /// because the part that was read before the request must be read again.
     pub fn request_pass(&mut self, now: Duration) {
-        self.requested_passes = 1 + u8::from(self.has_begun);
-        self.next = now;
+        self.requested_passes = if self.has_begun { 2 } else { 1 };
+        self.next_step_at = now;
     }
 
-    /// Notes that a step begins. A pass erases only what was deleted before its first one, so it cannot serve a later request.
+    /// Notes that a step begins. A pass erases only what was deleted before its first step, so from then on it cannot
+    /// serve a new request.
     pub fn on_begin(&mut self) {
         self.has_begun = true;
     }
 
-    /// Notes that a step was made. Returns whether the pass is complete.
+    /// Notes that a step has succeeded. Returns whether the pass is complete.
     pub fn on_read(&mut self, read: ScrubProgress, now: Duration) -> bool {
         self.checked_bytes += read.bytes;
         self.left_bytes = Some(read.left_bytes);
+
         let is_complete = read.left_bytes == 0;
         self.has_begun = !is_complete;
         if is_complete {
             self.requested_passes = self.requested_passes.saturating_sub(1);
-            self.due = now + self.pass;
+            self.pass_deadline = now + self.pass_duration;
         }
-        self.next = now + self.pause(read.left_bytes, now);
+
+        self.next_step_at = now + self.pause(read.left_bytes, now);
         is_complete
     }
 
     /// Notes that a step failed.
     pub fn on_failure(&mut self, now: Duration) {
-        self.next = now + RETRY_AFTER;
+        self.next_step_at = now + RETRY_AFTER;
     }
 
     /// Whether a pass was requested and is not complete yet.
@@ -104,12 +119,15 @@ impl Scrub {
         self.left_bytes
     }
 
+    /// The pause before the next step, which spreads the remaining steps over the remaining time.
     fn pause(&self, left_bytes: u64, now: Duration) -> Duration {
-        if self.requested_passes > 0 {
+        if self.is_requested() {
             return Duration::ZERO;
         }
-        let steps = u32::try_from(left_bytes / STEP_BYTES + 1).unwrap_or(u32::MAX);
-        (self.due.saturating_sub(now) / steps).clamp(PAUSE_MIN, PAUSE_MAX)
+
+        let steps_left = u32::try_from(left_bytes / STEP_BYTES + 1).unwrap_or(u32::MAX);
+        let time_left = self.pass_deadline.saturating_sub(now);
+        (time_left / steps_left).clamp(PAUSE_MIN, PAUSE_MAX)
     }
 }
 

@@ -1,76 +1,39 @@
-//! Finds out which writes every replica of a partition has seen, so that the rows of deleted and expired objects can go
-//! ([`StableContext`], S7 of the store). After "causal stability" (Wuu and Bernstein, PODC 1984; DottedDB, SRDS 2017).
+//! Finds out which writes every replica of a partition has seen, so that deleted and expired objects can be reaped.
 //!
-//! The first replica of a partition leads the attempts for it, together with all others that it leads:
-//! 1. It asks **every member** which storage instances it writes under, for the highest counter it has used, for its
-//!    clock, and in which of the partitions it keeps a hint. Replicas add the counters that they have seen. A member
-//!    answers once all writes that it had begun are done. If they have seen deleted registers, the replicas then
-//!    [seal](rondo_storage::store::Registers::seal) the highest counter of those.
-//! 2. After [`AntiEntropyOptions::reap_interval_ms`](crate::AntiEntropyOptions), no request from before step 1 is under
-//!    way any more. The leader asks again, and goes on if no member has begun a new instance or keeps a hint.
-//! 3. Every two replicas complete a [`Round`](crate::Round) that covers the partition, one in each direction.
-//! 4. The replicas add to their stable contexts what was seen **in step 1**: of each instance that still writes, at most the
-//!    counter that it had used by then.
+//! The result is the partition's [`StableContext`] (S7). The method follows "causal stability" (Wuu and Bernstein, PODC
+//! 1984; DottedDB, SRDS 2017). The first replica of a partition is its *leader*. The server regularly creates a
+//! [`Stability`], which makes one *attempt* for all partitions that this node leads:
 //!
-//! A member that does not answer, a hint, a slow repair, or a partition that moves ends the attempt. Nothing is lost by
-//! that: the rows stay until the next one.
+//! 1. The leader asks **every member** for its [`Standing`]: the storage instances that it writes under, the highest
+//!    counter that it has used, its clock, and the partitions in which it keeps a hint. Replicas add the counters that
+//!    they have seen. A member responds once all the writes that it had begun are done. If the replicas have seen
+//!    deleted registers, they then [seal](rondo_storage::store::Registers::seal) the highest counter of those
+//!    registers, so that no new version gets a counter up to it.
+//! 2. After [`AntiEntropyOptions::reap_interval_ms`](crate::AntiEntropyOptions), no request from before step 1 is still
+//!    under way. The leader asks again, and continues if no member has begun a new instance or keeps a hint.
+//! 3. Every two replicas run a complete [`Round`](crate::Round) over the partition, once in each direction. Each
+//!    replica has then seen what any of them had seen.
+//! 4. The replicas add to their stable contexts what was seen **in step 1**. For an instance that still writes, they
+//!    add at most the counter that it had used by then.
+//!
+//! A member that does not respond, a hint, a slow repair or a move ends the attempt for the affected partitions. That
+//! does no harm, because the rows simply stay until the next attempt.
+
+mod standing;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rondo_ring::topology::Role;
-use rondo_ring::{ClusterVersion, NodeId, PartitionId, Phase, ReplicationFactor, View};
-use rondo_storage::store::{PartitionSyncStatus, StableContext};
+use rondo_ring::{NodeId, PartitionId, Phase, ReplicationFactor, View};
+use rondo_storage::store::StableContext;
 use rondo_storage::versions::{ActorId, Dot};
 use serde::{Deserialize, Serialize};
 
-use crate::compare::{Configuration, Pair};
+use crate::compare::Configuration;
 use crate::question::{Answer, Question};
+pub use standing::{Standing, standing};
 
-/// What a member tells about itself.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Standing {
-    /// The configuration that the member follows.
-    pub configuration: Configuration,
-    /// The storage instances under which the member writes.
-    pub instances: [ActorId; 2],
-    /// A counter that none of their dots had exceeded when the question arrived.
-    pub used: u64,
-    /// The member's wall clock in µs since 1970.
-    pub clock_us: u64,
-    /// The partitions in question for which the member keeps a hint, or which a slow repair may be carrying.
-    pub hinted: Vec<PartitionId>,
-    /// For each partition in question whose data is complete here: the highest counter of each storage instance in it.
-    pub seen: Vec<(PartitionId, Vec<(ActorId, u64)>)>,
-}
-
-/// Tells how this member stands. `counters`: what [`Stability::counters_used`](rondo_storage::store::Stability::counters_used)
-/// returned before the caller waited for all earlier writes. `slow_repairs`: the nodes with which it has long been exchanging a page.
-pub fn standing(
-    pair: &Pair<'_>,
-    partitions: &[PartitionId],
-    (instances, used): ([ActorId; 2], u64),
-    clock_us: u64,
-    slow_repairs: &[NodeId],
-) -> Standing {
-    let has_hint = |partition| pair.store.hints().oldest(Some(partition)).is_some();
-
-    // Each of the many rounds of step 3 would send the same rows as that repair.
-    let is_repaired = |partition| slow_repairs.iter().any(|node| pair.is_in_table(*node, partition));
-
-    let hinted = partitions.iter().copied().filter(|&partition| has_hint(partition) || is_repaired(partition));
-    let seen = partitions.iter().filter(|partition| pair.owns(**partition)).filter_map(|&partition| {
-        let mut seen = pair.store.stability().counters_seen(partition)?;
-        seen.retain(|(actor, _)| {
-            *actor != ActorId::REGISTER || pair.view.cluster_version() >= ClusterVersion::UPGRADES
-        });
-        // Check this last, so that data lost meanwhile is taken into account.
-        (pair.store.recovery().sync_status(partition) == PartitionSyncStatus::Complete).then_some((partition, seen))
-    });
-    let (hinted, seen) = (hinted.collect(), seen.collect());
-    Standing { configuration: pair.configuration(), instances, used, clock_us, hinted, seen }
-}
-
-/// Why dead rows have to wait.
+/// Why the rows of deleted and expired objects cannot be reaped yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Delay {
@@ -84,7 +47,7 @@ pub enum Delay {
     Incomplete,
     /// The member did not complete a round with another replica.
     Round,
-    /// The member has started anew, or a write of it has failed.
+    /// The member has a new storage instance, because it has restarted or one of its writes has failed.
     Restarted,
     /// The member did not join what the replicas had agreed on.
     NotJoined,
@@ -106,19 +69,36 @@ pub enum Step {
 pub struct StabilityOutcome {
     /// The partitions whose replicas know now what all of them have seen.
     pub settled: usize,
-    /// The first members that some partitions have to wait for.
+    /// The members that hold up some partitions, each with the first reason that was found.
     pub delays: BTreeMap<NodeId, Delay>,
 }
 
-/// The questions, each with its member and the answer.
-type Answers = Vec<((NodeId, Question), Option<Answer>)>;
+/// A question to one member, and its result.
+struct MemberResponse {
+    member: NodeId,
+    question: Question,
+    /// `None` if the member did not respond.
+    answer: Option<Answer>,
+}
 
+impl MemberResponse {
+    fn is_acknowledged(&self) -> bool {
+        self.answer == Some(Answer::Merged)
+    }
+}
+
+/// The questions that an attempt is waiting for. The numbers refer to the steps at the top of this file.
 #[derive(Debug)]
-enum Stage {
+enum AttemptStage {
+    /// Step 1.
     Asking,
+    /// The end of step 1, if there are deleted registers.
     Sealing,
+    /// Step 2.
     AskingAgain,
+    /// Step 3.
     Comparing,
+    /// Step 4.
     Joining,
 }
 
@@ -126,38 +106,51 @@ enum Stage {
 #[derive(Debug)]
 pub struct Stability {
     configuration: Configuration,
+    /// All members, except those that were declared lost.
     members: Vec<NodeId>,
     /// The replicas of each partition that is still in this attempt.
     replicas: BTreeMap<PartitionId, Vec<NodeId>>,
+    /// What the members reported in step 1.
     standings: BTreeMap<NodeId, Standing>,
-    stage: Stage,
-    /// The members that were asked, in the order of the questions.
+    stage: AttemptStage,
+    /// The outstanding questions, each with the member that was asked.
     asked: Vec<(NodeId, Question)>,
     outcome: StabilityOutcome,
 }
 
 impl Stability {
-    /// Creates an attempt for the partitions of which this node is the first replica. `None` if it leads none that rests.
-    /// No partition rests during a resize.
+    /// Creates an attempt for the partitions of which this node is the first replica. Partitions that are moving or
+    /// have a lost replica are left out. Returns `None` if none remain, and during a resize.
     pub fn new(view: &View, n_max: ReplicationFactor, replication: u64) -> Option<Self> {
-        let is_resizing = view.topology().is_resizing();
-        let members = view.topology().members().iter().filter(|member| member.role != Role::Lost);
-        let members: Vec<NodeId> = members.map(|member| member.id).collect();
-        let replicas = (0..view.partitions().get()).map(PartitionId).filter_map(|partition| {
+        let topology = view.topology();
+        if topology.is_resizing() {
+            return None;
+        }
+
+        let members: Vec<NodeId> =
+            topology.members().iter().filter(|member| member.role != Role::Lost).map(|member| member.id).collect();
+
+        let mut led = BTreeMap::new();
+        for partition in (0..view.partitions().get()).map(PartitionId) {
             let placement = view.placement_of(partition, n_max);
             let replicas = placement.read_set();
-            let rests = !is_resizing
-                && placement.phase == Phase::Old
-                && replicas.iter().all(|replica| members.contains(replica));
-            (rests && replicas.first() == Some(&view.this())).then(|| (partition, replicas.to_vec()))
-        });
-        let replicas: BTreeMap<_, _> = replicas.collect();
-        (!replicas.is_empty()).then(|| Self {
-            configuration: (view.topology().epoch(), replication),
+
+            let is_at_rest = placement.phase == Phase::Old && replicas.iter().all(|replica| members.contains(replica));
+            let is_leader = replicas.first() == Some(&view.this());
+            if is_at_rest && is_leader {
+                led.insert(partition, replicas.to_vec());
+            }
+        }
+        if led.is_empty() {
+            return None;
+        }
+
+        Some(Self {
+            configuration: (topology.epoch(), replication),
             members,
-            replicas,
+            replicas: led,
             standings: BTreeMap::new(),
-            stage: Stage::Asking,
+            stage: AttemptStage::Asking,
             asked: Vec::new(),
             outcome: StabilityOutcome::default(),
         })
@@ -165,26 +158,26 @@ impl Stability {
 
     /// Begins the attempt.
     pub fn begin(&mut self) -> Step {
-        self.ask_members(Stage::Asking)
+        self.ask_for_standings(AttemptStage::Asking)
     }
 
-    /// Goes on after [`Step::WaitForInterval`].
+    /// Continues after [`Step::WaitForInterval`].
     pub fn on_waited(&mut self) -> Step {
-        self.ask_members(Stage::AskingAgain)
+        self.ask_for_standings(AttemptStage::AskingAgain)
     }
 
-    fn ask_members(&mut self, stage: Stage) -> Step {
+    fn ask_for_standings(&mut self, stage: AttemptStage) -> Step {
         let partitions: Vec<PartitionId> = self.replicas.keys().copied().collect();
-        let question = |&member: &NodeId| (member, Question::Standing(partitions.clone()));
-        let questions = self.members.iter().map(question).collect();
+        let questions = self.members.iter().map(|&member| (member, Question::Standing(partitions.clone()))).collect();
         self.ask(stage, questions)
     }
 
-    /// Asks these questions, unless no partition is left.
-    fn ask(&mut self, stage: Stage, questions: Vec<(NodeId, Question)>) -> Step {
+    /// Asks these questions, or ends the attempt if no partition is left.
+    fn ask(&mut self, stage: AttemptStage, questions: Vec<(NodeId, Question)>) -> Step {
         if self.replicas.is_empty() {
             return self.finish();
         }
+
         self.stage = stage;
         self.asked.clone_from(&questions);
         Step::Ask(questions)
@@ -194,149 +187,220 @@ impl Stability {
         Step::Finish(std::mem::take(&mut self.outcome))
     }
 
-    /// Takes the answers in the order of the questions. `None`: there was none.
+    /// Takes the answers in the order of the questions, with `None` for a member that did not respond.
     pub fn on_answers(&mut self, answers: Vec<Option<Answer>>) -> Step {
-        let answers: Answers = std::mem::take(&mut self.asked).into_iter().zip(answers).collect();
+        let asked = std::mem::take(&mut self.asked);
+        let responses = asked
+            .into_iter()
+            .zip(answers)
+            .map(|((member, question), answer)| MemberResponse { member, question, answer })
+            .collect();
+
         match self.stage {
-            Stage::Asking => self.on_standings(answers),
-            Stage::Sealing => self.on_sealed(answers),
-            Stage::AskingAgain => self.on_standings_again(answers),
-            Stage::Comparing => self.on_compared(answers),
-            Stage::Joining => self.on_joined(answers),
+            AttemptStage::Asking => self.on_standings(responses),
+            AttemptStage::Sealing => self.on_sealed(responses),
+            AttemptStage::AskingAgain => self.on_standings_again(responses),
+            AttemptStage::Comparing => self.on_compared(responses),
+            AttemptStage::Joining => self.on_joined(responses),
         }
     }
 
-    /// Leaves partitions out of this attempt because of a member.
-    fn delay(&mut self, member: NodeId, delay: Delay, is_concerned: impl Fn(PartitionId, &[NodeId]) -> bool) {
+    /// Leaves partitions out of this attempt because of a member. `is_affected` gets each partition and its replicas.
+    fn delay(&mut self, member: NodeId, delay: Delay, is_affected: impl Fn(PartitionId, &[NodeId]) -> bool) {
         self.outcome.delays.entry(member).or_insert(delay);
-        self.replicas.retain(|partition, replicas| !is_concerned(*partition, replicas));
+        self.replicas.retain(|partition, replicas| !is_affected(*partition, replicas));
     }
 
-    /// Checks what a member says of itself. Returns it if the member can take part.
-    fn check(&mut self, member: NodeId, answer: Option<Answer>) -> Option<Standing> {
+    fn delay_all(&mut self, member: NodeId, delay: Delay) {
+        self.delay(member, delay, |_, _| true);
+    }
+
+    /// Leaves out the partitions of which the member is a replica.
+    fn delay_partitions_of(&mut self, member: NodeId, delay: Delay) {
+        self.delay(member, delay, |_, replicas| replicas.contains(&member));
+    }
+
+    /// Leaves out the partitions that a member's standing holds up. Returns the standing, if the member sent one.
+    fn check_standing(&mut self, member: NodeId, answer: Option<Answer>) -> Option<Standing> {
         let Some(Answer::Standing(standing)) = answer else {
-            self.delay(member, Delay::NoAnswer, |_, _| true);
+            self.delay_all(member, Delay::NoAnswer);
             return None;
         };
+
         if standing.configuration != self.configuration {
-            self.delay(member, Delay::Configuration, |_, _| true);
+            self.delay_all(member, Delay::Configuration);
         }
         if !standing.hinted.is_empty() {
             self.delay(member, Delay::Hint, |partition, _| standing.hinted.contains(&partition));
         }
-        let seen: BTreeSet<PartitionId> = standing.seen.iter().map(|(partition, _)| *partition).collect();
-        let lacks =
-            |partition: PartitionId, replicas: &[NodeId]| replicas.contains(&member) && !seen.contains(&partition);
-        if self.replicas.iter().any(|(partition, replicas)| lacks(*partition, replicas)) {
-            self.delay(member, Delay::Incomplete, lacks);
+
+        // A replica reports counters only for the partitions in which its data is complete.
+        let complete: BTreeSet<PartitionId> = standing.seen.iter().map(|(partition, _)| *partition).collect();
+        let is_incomplete =
+            |partition: PartitionId, replicas: &[NodeId]| replicas.contains(&member) && !complete.contains(&partition);
+        if self.replicas.iter().any(|(partition, replicas)| is_incomplete(*partition, replicas)) {
+            self.delay(member, Delay::Incomplete, is_incomplete);
         }
+
         Some(*standing)
     }
 
-    fn on_standings(&mut self, answers: Answers) -> Step {
-        for ((member, _), answer) in answers {
-            if let Some(standing) = self.check(member, answer) {
+    /// Records the standings of step 1, and asks the replicas to seal any deleted registers.
+    fn on_standings(&mut self, responses: Vec<MemberResponse>) -> Step {
+        for MemberResponse { member, answer, .. } in responses {
+            if let Some(standing) = self.check_standing(member, answer) {
                 self.standings.insert(member, standing);
             }
         }
-        let mut counters: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
+
+        let mut to_seal: BTreeMap<NodeId, Vec<(PartitionId, u64)>> = BTreeMap::new();
         for (&partition, replicas) in &self.replicas {
             let counter = self.context_of(partition, replicas).seen.highest(ActorId::REGISTER);
-            for replica in replicas.iter().filter(|_| counter > 0) {
-                counters.entry(*replica).or_default().push((partition, counter));
+            if counter == 0 {
+                continue;
+            }
+
+            for &replica in replicas {
+                to_seal.entry(replica).or_default().push((partition, counter));
             }
         }
-        let questions: Vec<_> = counters.into_iter().map(|(replica, upto)| (replica, Question::Seal(upto))).collect();
-        if questions.is_empty() { self.on_sealed(Vec::new()) } else { self.ask(Stage::Sealing, questions) }
+        if to_seal.is_empty() {
+            return self.wait_for_interval();
+        }
+
+        let questions = to_seal.into_iter().map(|(replica, counters)| (replica, Question::Seal(counters))).collect();
+        self.ask(AttemptStage::Sealing, questions)
     }
 
-    fn on_sealed(&mut self, answers: Answers) -> Step {
-        for ((member, _), _) in answers.into_iter().filter(|(_, answer)| *answer != Some(Answer::Merged)) {
-            self.delay(member, Delay::NoAnswer, |_, replicas| replicas.contains(&member));
+    fn on_sealed(&mut self, responses: Vec<MemberResponse>) -> Step {
+        for response in responses {
+            if !response.is_acknowledged() {
+                self.delay_partitions_of(response.member, Delay::NoAnswer);
+            }
         }
+
+        self.wait_for_interval()
+    }
+
+    fn wait_for_interval(&mut self) -> Step {
         if self.replicas.is_empty() { self.finish() } else { Step::WaitForInterval }
     }
 
-    fn on_standings_again(&mut self, answers: Answers) -> Step {
-        for ((member, _), answer) in answers {
-            let before = self.standings.get(&member).map(|standing| standing.instances);
-            if let Some(standing) = self.check(member, answer)
-                && Some(standing.instances) != before
+    /// Checks the standings of step 2 against those of step 1.
+    fn on_standings_again(&mut self, responses: Vec<MemberResponse>) -> Step {
+        for MemberResponse { member, answer, .. } in responses {
+            let instances_before = self.standings.get(&member).map(|standing| standing.instances);
+
+            if let Some(standing) = self.check_standing(member, answer)
+                && Some(standing.instances) != instances_before
             {
-                self.delay(member, Delay::Restarted, |_, _| true);
+                self.delay_all(member, Delay::Restarted);
             }
         }
-        let mut pairs: BTreeMap<(NodeId, NodeId), Vec<PartitionId>> = BTreeMap::new();
-        for (partition, replicas) in &self.replicas {
-            for (&one, &other) in replicas.iter().flat_map(|one| replicas.iter().map(move |other| (one, other))) {
-                if one != other {
-                    pairs.entry((one, other)).or_default().push(*partition);
+
+        self.ask_for_rounds()
+    }
+
+    /// Step 3: asks each replica to run a complete round with each other replica, over the partitions that they share.
+    fn ask_for_rounds(&mut self) -> Step {
+        let mut shared: BTreeMap<(NodeId, NodeId), Vec<PartitionId>> = BTreeMap::new();
+        for (&partition, replicas) in &self.replicas {
+            for &replica in replicas {
+                for &peer in replicas.iter().filter(|peer| **peer != replica) {
+                    shared.entry((replica, peer)).or_default().push(partition);
                 }
             }
         }
-        let question = |((one, peer), partitions)| (one, Question::CompleteRound { peer, partitions });
-        let questions: Vec<_> = pairs.into_iter().map(question).collect();
-        if questions.is_empty() { self.join() } else { self.ask(Stage::Comparing, questions) }
+        if shared.is_empty() {
+            return self.ask_to_join();
+        }
+
+        let questions = shared
+            .into_iter()
+            .map(|((replica, peer), partitions)| (replica, Question::CompleteRound { peer, partitions }))
+            .collect();
+        self.ask(AttemptStage::Comparing, questions)
     }
 
-    fn on_compared(&mut self, answers: Answers) -> Step {
-        for ((member, question), answer) in answers {
-            if let (Question::CompleteRound { partitions, .. }, false) = (question, answer == Some(Answer::Merged)) {
-                self.delay(member, Delay::Round, |partition, _| partitions.contains(&partition));
+    fn on_compared(&mut self, responses: Vec<MemberResponse>) -> Step {
+        for response in responses {
+            if !response.is_acknowledged()
+                && let Question::CompleteRound { partitions, .. } = response.question
+            {
+                self.delay(response.member, Delay::Round, |partition, _| partitions.contains(&partition));
             }
         }
-        self.join()
+
+        self.ask_to_join()
     }
 
-    fn join(&mut self) -> Step {
-        let contexts: BTreeMap<PartitionId, StableContext> = self
-            .replicas
-            .iter()
-            .map(|(&partition, replicas)| (partition, self.context_of(partition, replicas)))
-            .collect();
-        let of = |member: NodeId| {
-            let owned = self.replicas.iter().filter(|(_, replicas)| replicas.contains(&member));
-            owned.map(|(partition, _)| (*partition, contexts[partition].clone())).collect::<Vec<_>>()
-        };
-        let questions = self.standings.iter().filter_map(|(&member, standing)| {
-            let (contexts, configuration) = (of(member), self.configuration);
-            let question = Question::JoinStable { contexts, configuration, instance: standing.instances[0] };
-            self.replicas.values().any(|replicas| replicas.contains(&member)).then_some((member, question))
-        });
-        let questions = questions.collect();
-        self.ask(Stage::Joining, questions)
+    /// Step 4: sends each replica the new stable contexts of its partitions.
+    fn ask_to_join(&mut self) -> Step {
+        let mut all_contexts = BTreeMap::new();
+        for (&partition, replicas) in &self.replicas {
+            all_contexts.insert(partition, self.context_of(partition, replicas));
+        }
+
+        let mut questions = Vec::new();
+        for (&member, standing) in &self.standings {
+            let contexts: Vec<_> = self
+                .replicas
+                .iter()
+                .filter(|(_, replicas)| replicas.contains(&member))
+                .map(|(partition, _)| (*partition, all_contexts[partition].clone()))
+                .collect();
+            if contexts.is_empty() {
+                continue;
+            }
+
+            let instance = standing.instances[0];
+            questions.push((member, Question::JoinStable { contexts, configuration: self.configuration, instance }));
+        }
+
+        self.ask(AttemptStage::Joining, questions)
     }
 
-    /// What every replica of a partition has seen.
+    /// What the replicas of a partition had seen between them in step 1. After step 3, each of them has seen all of it.
     fn context_of(&self, partition: PartitionId, replicas: &[NodeId]) -> StableContext {
-        let writing: BTreeMap<ActorId, u64> = self
-            .standings
-            .values()
-            .flat_map(|member| member.instances.map(|instance| (instance, member.used)))
-            .collect();
-        let mut stable = StableContext {
-            expired_us: self.standings.values().map(|member| member.clock_us).min().unwrap_or_default(),
-            ..StableContext::default()
-        };
-        let seen = replicas.iter().filter_map(|replica| self.standings.get(replica)).flat_map(|replica| &replica.seen);
-        for &(actor, counter) in seen.filter(|(seen_in, _)| *seen_in == partition).flat_map(|(_, seen)| seen) {
-            let counter = writing.get(&actor).map_or(counter, |used| counter.min(*used));
-            stable.seen.insert_range(0, Dot { actor, counter });
-            if actor != ActorId::REGISTER && !writing.contains_key(&actor) && !stable.gone.contains(&actor) {
-                stable.gone.push(actor);
+        // The storage instances that still write, each with the highest counter that its member had used.
+        let mut writing: BTreeMap<ActorId, u64> = BTreeMap::new();
+        for standing in self.standings.values() {
+            for instance in standing.instances {
+                writing.insert(instance, standing.used);
             }
         }
+
+        // The slowest clock decides what has expired. It may be the only correct one, and reaping cannot be undone.
+        let expired_us = self.standings.values().map(|standing| standing.clock_us).min().unwrap_or_default();
+        let mut stable = StableContext { expired_us, ..StableContext::default() };
+
+        for standing in replicas.iter().filter_map(|replica| self.standings.get(replica)) {
+            for &(actor, seen) in standing.counters_seen_in(partition) {
+                let counter = match writing.get(&actor) {
+                    Some(&used) => seen.min(used),
+                    None => seen,
+                };
+                stable.seen.insert_range(0, Dot { actor, counter });
+
+                let is_retired = actor != ActorId::REGISTER && !writing.contains_key(&actor);
+                if is_retired && !stable.gone.contains(&actor) {
+                    stable.gone.push(actor);
+                }
+            }
+        }
+
         stable.gone.sort_unstable();
         stable
     }
 
-    fn on_joined(&mut self, answers: Answers) -> Step {
-        for ((member, _), answer) in answers {
-            if answer != Some(Answer::Merged) {
-                // It keeps its dead rows until the next attempt.
-                self.delay(member, Delay::NotJoined, |_, replicas| replicas.contains(&member));
+    fn on_joined(&mut self, responses: Vec<MemberResponse>) -> Step {
+        for response in responses {
+            // A replica that has not joined the contexts keeps its dead rows until the next attempt.
+            if !response.is_acknowledged() {
+                self.delay_partitions_of(response.member, Delay::NotJoined);
             }
         }
+
         self.outcome.settled = self.replicas.len();
         self.finish()
     }
@@ -397,7 +461,7 @@ mod tests {
         // What is seen later does not count.
         let later = |_, standing: &mut Standing| standing.seen.iter_mut().for_each(|(_, seen)| seen[1].1 = 80);
         let Step::Ask(rounds) = attempt.on_answers(answers(later, of, &led)) else { panic!("no rounds") };
-        assert_eq!(rounds.len(), 6, "every two owners, in both directions");
+        assert_eq!(rounds.len(), 6, "every two replicas, in both directions");
         let Step::Ask(joins) = attempt.on_answers(vec![Some(Answer::Merged); 6]) else { panic!("nothing is joined") };
         for (_, question) in joins {
             let Question::JoinStable { contexts, .. } = question else { panic!("{question:?}") };

@@ -1,8 +1,13 @@
-//! The throttle of background work. It slows the work down while clients have to wait longer than usual.
+//! Slows background work down while client requests take longer than usual.
 //!
-//! Dynamo's admission controller does the same (section 6.5 of the paper): it watches the latency of client requests
-//! over a trailing window, and adjusts the share of the background tasks by feedback. Here the pause between two pages
-//! grows and shrinks in each window by the ratio of p99 to its target (`docs/decisions/0046-the-pace-of-a-join.md`).
+//! Background work moves rows in pages, and asks [`Throttle`] how long to pause between two pages. About once a second,
+//! the server passes in its histogram of client latencies. The requests between two such calls form a *window*. The
+//! throttle estimates the window's 99th percentile (p99), and multiplies the pause by the ratio of that p99 to a
+//! target. The target is a multiple of the *usual* p99, which is a moving average of what clients see without
+//! background work.
+//!
+//! Dynamo's admission controller uses the same kind of feedback (section 6.5 of the paper). The reasons for the details
+//! are in `docs/decisions/0046-the-pace-of-a-join.md`.
 
 use std::time::Duration;
 
@@ -12,36 +17,40 @@ use crate::AntiEntropyOptions;
 const REQUESTS_MIN: u64 = 20;
 /// Maximum pause between two pages. Eight full pages a second are 4 MiB/s.
 const PAUSE_MAX: Duration = Duration::from_millis(125);
-/// With this pause the work hardly costs anything. If requests are still slow, the cause is another, such as more clients.
+/// With this pause the work costs almost nothing. If requests are still slow, the cause lies elsewhere, such as more
+/// clients.
 const PAUSE_LONG: Duration = Duration::from_millis(62);
 /// Minimum pause. A shorter one becomes zero.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
-/// The pause with which a transfer begins while there are clients. At full speed it would hurt them until the feedback acts.
+/// The pause with which a partition transfer begins while there are clients. At full speed, the transfer would slow
+/// them down until the feedback takes effect.
 const PAUSE_FIRST: Duration = Duration::from_millis(32);
-/// A transfer has ended after this many windows without a page.
+/// A transfer counts as ended after this many windows without a page.
 const TRANSFER_WINDOWS: u8 = 10;
-/// The target of p99 without a transfer, as a multiple of the usual one. Single windows are above it, and should stay below
-/// twice the usual.
+/// The target for p99 outside a transfer, as a multiple of the usual p99. Individual windows exceed the target, and
+/// should still stay below twice the usual p99.
 const TARGET: f64 = 1.5;
-/// A usual p99 below this counts as this. No page is so short that it could keep a lower target.
+/// A lower p99 is rounded up to this. No page is processed quickly enough to meet a lower target.
 const USUAL_MIN: Duration = Duration::from_millis(1);
 /// The weight of one window in the usual p99.
 const WEIGHT: f64 = 1.0 / 8.0;
-/// During a transfer the usual p99 only grows by this factor, in each window in which a long pause does not help. It doubles
-/// in 140 such windows. Otherwise the latency that the transfer causes would soon count as usual.
+/// During a transfer, the usual p99 grows only by this factor, in each window in which a long pause does not help. It
+/// doubles in 140 such windows. If it grew faster, the latency that the transfer causes would soon count as usual.
 const DRIFT: f64 = 1.005;
 
-/// The throttle. It needs the distribution of client latencies once in each window of about a second.
+/// Decides the pause between two pages. It needs the distribution of client latencies about once a second.
 #[derive(Clone, Debug)]
 pub struct Throttle {
-    /// The target of p99 during a transfer.
+    /// The target for p99 during a transfer, as a multiple of the usual p99.
     transfer_target: f64,
+    /// The operator's limit on the pause between two pages of a transfer.
     copy_pause_max: Duration,
+    /// The histogram's counts at the end of the previous window.
     counts: Vec<u64>,
     /// The p99 that clients would have without background work.
     usual: Option<Duration>,
     has_clients: bool,
-    /// The windows until a transfer counts as ended.
+    /// The number of windows until the current transfer counts as ended; 0 if there is no transfer.
     transfer_windows: u8,
     pause: Duration,
 }
@@ -60,37 +69,54 @@ impl Throttle {
         }
     }
 
-    /// Takes a histogram of client latencies: the upper bounds of its classes, and the total number of requests in
-    /// each. There is one more class, which has no bound.
+    /// Ends a window and adjusts the pause. The arguments are a histogram of client latencies: the upper bounds of its
+    /// classes, and the number of requests in each class so far. `counts` has one more class, without an upper bound.
     pub fn observe(&mut self, bounds: &[Duration], counts: &[u64]) {
-        let window: Vec<u64> = match self.counts.len() == counts.len() {
-            true => counts.iter().zip(&self.counts).map(|(now, before)| now.saturating_sub(*before)).collect(),
-            false => vec![0; counts.len()],
-        };
+        let window = self.counts_since_last_window(counts);
         self.counts = counts.to_vec();
         self.transfer_windows = self.transfer_windows.saturating_sub(1);
+
         let p99 = p99(bounds, &window);
-        let had_clients = std::mem::replace(&mut self.has_clients, p99.is_some());
+        let had_clients = self.has_clients;
+        self.has_clients = p99.is_some();
+
+        let is_transfer_at_full_speed = self.is_in_transfer() && self.pause.is_zero();
         match p99 {
             None => self.pause /= 2,
-            // The clients have met a transfer at full speed, so this window does not show what is usual for them.
-            Some(_) if !had_clients && self.transfer_windows > 0 && self.pause.is_zero() => self.pause = PAUSE_FIRST,
+            // The clients have arrived during a transfer at full speed, so this window does not show their usual p99.
+            Some(_) if !had_clients && is_transfer_at_full_speed => self.pause = PAUSE_FIRST,
             Some(p99) => self.adjust(p99.max(USUAL_MIN)),
         }
+
         if self.pause < PAUSE_MIN {
             self.pause = Duration::ZERO;
         }
     }
 
+    fn counts_since_last_window(&self, counts: &[u64]) -> Vec<u64> {
+        // The first call has no earlier counts to subtract.
+        if self.counts.len() != counts.len() {
+            return vec![0; counts.len()];
+        }
+
+        counts.iter().zip(&self.counts).map(|(now, before)| now.saturating_sub(*before)).collect()
+    }
+
     /// Notes that this node takes part in the transfer of a partition. Call it for each page.
     pub fn note_transfer(&mut self) {
-        let begins = std::mem::replace(&mut self.transfer_windows, TRANSFER_WINDOWS) == 0;
-        if begins && self.has_clients {
+        let is_first_page = !self.is_in_transfer();
+        self.transfer_windows = TRANSFER_WINDOWS;
+
+        if is_first_page && self.has_clients {
             self.pause = self.pause.max(PAUSE_FIRST);
         }
     }
 
-    /// Whether the last window had enough requests to judge them.
+    fn is_in_transfer(&self) -> bool {
+        self.transfer_windows > 0
+    }
+
+    /// Whether the last window had enough requests to estimate their p99.
     pub fn has_clients(&self) -> bool {
         self.has_clients
     }
@@ -105,50 +131,86 @@ impl Throttle {
         self.pause.max(peers_pause.min(PAUSE_MAX))
     }
 
-    /// Like [`pause_with`](Self::pause_with), for a page of a partition that changes hands.
+    /// Like [`pause_with`](Self::pause_with), for a page of a partition that is being transferred.
     pub fn copy_pause_with(&self, peers_pause: Duration) -> Duration {
         self.pause_with(peers_pause).min(self.copy_pause_max)
     }
 
+    /// Updates the usual p99 and the pause from the p99 of a window.
     fn adjust(&mut self, p99: Duration) {
-        let target = if self.transfer_windows > 0 { self.transfer_target } else { TARGET };
-        let usual = self.usual.get_or_insert(p99);
-        let excess = ratio(p99, usual.mul_f64(target));
+        let target = if self.is_in_transfer() { self.transfer_target } else { TARGET };
+        let usual = self.usual.unwrap_or(p99);
+        let ratio_to_target = ratio(p99, usual.mul_f64(target));
+        let is_above_target = ratio_to_target > 1.0;
+
+        let usual_factor = self.usual_factor(p99, usual, is_above_target);
+        self.usual = Some(usual.mul_f64(usual_factor));
+
+        // Multiplication alone would never raise a pause of zero.
+        let pause_min = if is_above_target { PAUSE_MIN } else { Duration::ZERO };
+        self.pause = self.pause.mul_f64(ratio_to_target).clamp(pause_min, PAUSE_MAX);
+    }
+
+    /// The factor by which a window changes the usual p99. Latency that background work causes must not become usual.
+    fn usual_factor(&self, p99: Duration, usual: Duration, is_above_target: bool) -> f64 {
+        let towards_p99 = ratio(p99, usual).powf(WEIGHT);
         let is_crawling = self.pause >= PAUSE_LONG;
-        *usual = usual.mul_f64(match self.transfer_windows > 0 {
-            false if self.pause.is_zero() || is_crawling => ratio(p99, *usual).powf(WEIGHT),
-            // The transfer began when requests were unusually slow.
-            true if p99 < *usual / 2 => ratio(p99, *usual).powf(WEIGHT),
-            true if is_crawling && excess > 1.0 => DRIFT,
-            _ => 1.0,
-        });
-        let pause_min = if excess > 1.0 { PAUSE_MIN } else { Duration::ZERO };
-        self.pause = self.pause.mul_f64(excess).clamp(pause_min, PAUSE_MAX);
+
+        // Outside a transfer, a window counts if the work has needed no pause, or has almost stopped.
+        if !self.is_in_transfer() {
+            return if self.pause.is_zero() || is_crawling { towards_p99 } else { 1.0 };
+        }
+
+        // The transfer began while requests were unusually slow.
+        if p99 < usual / 2 {
+            return towards_p99;
+        }
+
+        // A long pause does not help, so the load from clients has probably risen.
+        if is_crawling && is_above_target {
+            return DRIFT;
+        }
+
+        1.0
     }
 }
 
-/// The ratio of two latencies, from a half to two. So one window with a stall changes little.
+/// The ratio of two latencies, clamped to between a half and two so that one window with a stall changes little.
 fn ratio(latency: Duration, to: Duration) -> f64 {
     latency.div_duration_f64(to).clamp(0.5, 2.0)
 }
 
-/// Estimates the latency that one request in a hundred exceeds. The classes are wider than the changes that matter. Within
-/// a class, the number of slower requests is taken to fall as a power of the latency.
+/// Estimates the latency that one request in a hundred exceeds. Returns `None` if there are too few requests.
+///
+/// The histogram's classes are wider than the changes that matter, so the result is interpolated within its class. This
+/// assumes that the number of slower requests falls as a power of the latency, which is a straight line on log-log
+/// axes.
 fn p99(bounds: &[Duration], counts: &[u64]) -> Option<Duration> {
     let total: u64 = counts.iter().sum();
     if total < REQUESTS_MIN {
         return None;
     }
-    let hundredth = total as f64 / 100.0;
+
+    let one_percent = total as f64 / 100.0;
     let slower_than = |class: usize| counts.iter().skip(class + 1).sum::<u64>() as f64;
-    let Some(class) = (0..bounds.len()).find(|class| slower_than(*class) <= hundredth) else {
+
+    // Find the class that contains p99. The first and the last class have only one bound, which must do as the result.
+    let Some(class) = (0..bounds.len()).find(|class| slower_than(*class) <= one_percent) else {
         return bounds.last().copied();
     };
-    let Some(before) = class.checked_sub(1) else { return Some(bounds[class]) };
+    if class == 0 {
+        return Some(bounds[0]);
+    }
+
+    let lower_bound = bounds[class - 1];
+    let upper_bound = bounds[class];
+    let above_lower = slower_than(class - 1);
     // The logarithm needs a number above zero.
-    let (many, few) = (slower_than(before), slower_than(class).max(hundredth / 10.0));
-    let share = (many / hundredth).ln() / (many / few).ln();
-    Some(bounds[before].mul_f64(bounds[class].div_duration_f64(bounds[before]).powf(share)))
+    let above_upper = slower_than(class).max(one_percent / 10.0);
+
+    let position_in_class = (above_lower / one_percent).ln() / (above_lower / above_upper).ln();
+    let factor = upper_bound.div_duration_f64(lower_bound).powf(position_in_class);
+    Some(lower_bound.mul_f64(factor))
 }
 
 #[cfg(test)]

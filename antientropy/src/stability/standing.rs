@@ -1,0 +1,86 @@
+//! A member's report for the agreement that precedes reaping.
+//!
+//! Before the replicas of a partition may reap deleted objects, its first replica asks every member which writes it has
+//! made, which it has seen, and whether any are still waiting to be delivered. The server computes that report, the
+//! member's *standing*, with [`standing`].
+
+use rondo_ring::{ClusterVersion, NodeId, PartitionId};
+use rondo_storage::store::PartitionSyncStatus;
+use rondo_storage::versions::ActorId;
+use serde::{Deserialize, Serialize};
+
+use crate::compare::{Configuration, Pair};
+
+/// What a member reports about itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standing {
+    /// The configuration that the member follows.
+    pub configuration: Configuration,
+    /// The storage instances under which the member writes.
+    pub instances: [ActorId; 2],
+    /// A counter that no dot of these instances had exceeded when the question arrived.
+    pub used: u64,
+    /// The member's wall clock in µs since 1970.
+    pub clock_us: u64,
+    /// The requested partitions for which the member keeps a hint, or whose rows a slow repair may be moving.
+    pub hinted: Vec<PartitionId>,
+    /// For each requested partition whose data is complete on the member: the highest counter of each storage instance
+    /// in it.
+    pub seen: Vec<(PartitionId, Vec<(ActorId, u64)>)>,
+}
+
+impl Standing {
+    /// The highest counter of each storage instance that the member has seen in a partition.
+    pub(super) fn counters_seen_in(&self, partition: PartitionId) -> impl Iterator<Item = &(ActorId, u64)> {
+        self.seen.iter().filter(move |(seen_in, _)| *seen_in == partition).flat_map(|(_, counters)| counters)
+    }
+}
+
+/// Computes this member's standing for some partitions.
+///
+/// `counters` is what [`Stability::counters_used`](rondo_storage::store::Stability::counters_used) returned before the
+/// caller waited for all earlier writes. `slow_repairs` are the nodes with which this member has been exchanging one
+/// page for a long time.
+pub fn standing(
+    pair: &Pair<'_>,
+    partitions: &[PartitionId],
+    counters: ([ActorId; 2], u64),
+    clock_us: u64,
+    slow_repairs: &[NodeId],
+) -> Standing {
+    let has_hint = |partition| pair.store.hints().oldest(Some(partition)).is_some();
+    // The agreement runs a round between every two replicas, and each would send the same rows as the slow repair.
+    let is_in_slow_repair = |partition| slow_repairs.iter().any(|node| pair.is_in_table(*node, partition));
+    let hinted =
+        partitions.iter().copied().filter(|&partition| has_hint(partition) || is_in_slow_repair(partition)).collect();
+
+    let mut seen = Vec::new();
+    for &partition in partitions {
+        if let Some(counters_seen) = counters_seen(pair, partition) {
+            seen.push((partition, counters_seen));
+        }
+    }
+
+    let (instances, used) = counters;
+    Standing { configuration: pair.configuration(), instances, used, clock_us, hinted, seen }
+}
+
+/// The highest counter of each storage instance in a partition. `None` unless this node is a complete replica of it.
+fn counters_seen(pair: &Pair<'_>, partition: PartitionId) -> Option<Vec<(ActorId, u64)>> {
+    if !pair.owns(partition) {
+        return None;
+    }
+    let mut counters = pair.store.stability().counters_seen(partition)?;
+
+    // Registers must be sealed before they are reaped, and older cluster versions cannot seal them.
+    if pair.view.cluster_version() < ClusterVersion::UPGRADES {
+        counters.retain(|(actor, _)| *actor != ActorId::REGISTER);
+    }
+
+    // Check this last, so that data lost meanwhile is taken into account.
+    if pair.store.recovery().sync_status(partition) != PartitionSyncStatus::Complete {
+        return None;
+    }
+
+    Some(counters)
+}
