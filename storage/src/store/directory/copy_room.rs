@@ -1,13 +1,17 @@
-//! The room for copies: the rows that moves, refills and anti-entropy bring, and the hints that no client waits for.
+//! Limits the disk space that *copies* may take. Copies are the writes for which no client waits: the rows that
+//! partition moves, refills and anti-entropy bring, and hints that are stored in the background.
 //!
-//! Copies stop a margin above the reserve. So a move that does not fit stalls, and clients keep writing.
+//! Clients may write until the free space falls to the *reserve* (`disk_space.rs`). Copies stop earlier, at a *margin*
+//! above the reserve. So a move that does not fit stalls, and clients keep writing.
+//!
+//! The store calls [`CopyRoom::measure`] once a second, and [`CopyRoom::take`] before each copy.
 
 use parking_lot::Mutex;
 
-/// The default margin is 1/20 of what the node could store. Other programs' files do not count, so a node that shares a large
-/// file system does not pause its repairs while it has many times the room that it needs.
+/// The default margin is 1/20 of what the node could store: its data plus the free space. Other programs' files do not
+/// count, so a node that shares a large file system does not pause its repairs while it has ample room.
 const MARGIN_SHARE: u64 = 20;
-/// A row can be in the commit log and in a table at the same time.
+/// A row can be in the commit log and in a table at the same time, so it takes twice its size.
 const COPIES_PER_ROW: u64 = 2;
 /// A refusal is forgotten after this many measurements, because the work may have been cancelled.
 const REFUSAL_MEASUREMENTS: u8 = 60;
@@ -17,7 +21,7 @@ const REFUSAL_MEASUREMENTS: u8 = 60;
 pub struct DiskFigures {
     /// The size of the node's data, including what has yet to be written to a table.
     pub data_bytes: u64,
-    /// The bytes that will be free once that is written.
+    /// The bytes that will be free once all of the data is in tables.
     pub free_bytes: u64,
     /// The free bytes below which the writes of clients are refused.
     pub reserve_bytes: u64,
@@ -30,7 +34,8 @@ impl DiskFigures {
         Self { data_bytes, free_bytes, reserve_bytes }
     }
 
-    /// The bytes that copies may add. Negative if the disk is beyond their limit. `None` stands for the default margin.
+    /// The bytes that copies may add. Negative if the free space is already below the reserve plus the margin. Without
+    /// `margin_bytes`, the default margin applies.
     pub fn copy_room_bytes(self, margin_bytes: Option<u64>) -> i64 {
         let capacity = self.data_bytes.saturating_add(self.free_bytes);
         let margin = margin_bytes.unwrap_or(capacity / MARGIN_SHARE);
@@ -43,21 +48,22 @@ fn signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-/// Admits copies. The disk is measured once a second, in which a move can write far more than the margin. So each copy is
-/// deducted from the last measurement.
+/// Admits copies. The disk is measured once a second, and in that time a move can write far more than the margin. So
+/// each copy is deducted from the last measurement.
 #[derive(Debug)]
 pub(in crate::store) struct CopyRoom {
     margin_bytes: Option<u64>,
-    state: Mutex<State>,
+    state: Mutex<RoomAccount>,
 }
 
+/// The last measurement, and what has happened since.
 #[derive(Debug, Default)]
-struct State {
+struct RoomAccount {
     /// The room at the last measurement. `None` if the file system does not tell its size.
     measured_bytes: Option<i64>,
     /// The size of the node's data at that time.
     data_bytes: u64,
-    /// What copies have taken since.
+    /// The bytes that copies have taken since.
     taken_bytes: u64,
     refusal: Option<Refusal>,
 }
@@ -76,20 +82,24 @@ impl CopyRoom {
         Self { margin_bytes, state: Mutex::default() }
     }
 
-    /// Measures the room again.
-    pub(in crate::store) fn measure(&self, figures: impl FnOnce() -> Option<DiskFigures>) {
-        // The figures may miss the copies that are admitted while they are read.
+    /// Measures the room again. `read_figures` is called without the lock.
+    pub(in crate::store) fn measure(&self, read_figures: impl FnOnce() -> Option<DiskFigures>) {
+        // The figures include the copies admitted so far. They may miss those that are admitted while they are read, so
+        // these later copies stay in `taken_bytes`.
         let taken_before = self.state.lock().taken_bytes;
-        let figures = figures();
+        let figures = read_figures();
 
         let mut state = self.state.lock();
         state.measured_bytes = figures.map(|figures| figures.copy_room_bytes(self.margin_bytes));
         state.data_bytes = figures.map_or(0, |figures| figures.data_bytes);
         state.taken_bytes = state.taken_bytes.saturating_sub(taken_before);
+
         if let Some(refusal) = &mut state.refusal {
             refusal.age += 1;
+            if refusal.age >= REFUSAL_MEASUREMENTS {
+                state.refusal = None;
+            }
         }
-        state.refusal.take_if(|refusal| refusal.age >= REFUSAL_MEASUREMENTS);
     }
 
     /// Takes the room for a row of this size. Returns false if there is too little.
@@ -102,6 +112,7 @@ impl CopyRoom {
             state.refusal = Some(Refusal { bytes, age: 0 });
             return false;
         }
+
         state.taken_bytes += bytes;
         true
     }
@@ -110,7 +121,8 @@ impl CopyRoom {
     pub(in crate::store) fn bytes(&self, data_bytes: u64) -> Option<i64> {
         let state = self.state.lock();
 
-        // A command may follow a bulk load before the next measurement. Data that has shrunk may not have freed its files yet.
+        // An operator's command may ask right after a bulk load, before the next measurement, so growth is deducted.
+        // Shrinkage is not added, because the engine may not have removed its files yet.
         let grown_bytes = data_bytes.saturating_sub(state.data_bytes);
 
         Some(state.measured_bytes?.saturating_sub(signed(grown_bytes)))

@@ -1,5 +1,9 @@
-//! The disk guard refuses writes before the disk is full. Reads always continue. Half of the reserve is kept for
-//! deletes, because otherwise a full node could not be emptied. Background copies stop earlier (`copy_room.rs`).
+//! The disk guard refuses writes before the disk is full. The store updates it once a second, and each write asks it
+//! first. Reads always continue.
+//!
+//! New values are refused when the free space falls below the *reserve*. Deletes may use half of the reserve, because
+//! otherwise a full node could not be emptied. Background copies, such as those of a partition move, stop a margin
+//! above the reserve (`copy_room.rs`).
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
@@ -33,21 +37,31 @@ impl AllowedWrites {
     }
 }
 
-/// Refuses writes below the reserve, and accepts them again above 5/4 of it. For deletes the limits are half as high.
+/// Refuses writes when the free space falls below the reserve, and accepts them again from 5/4 of the reserve. For
+/// deletes, both limits are half as high.
 #[derive(Debug)]
 pub(in crate::store) struct DiskGuard {
     path: Option<PathBuf>,
+    /// The configured reserve. `None` stands for the default.
     reserve_bytes: Option<u64>,
+    /// The free space at the last check.
     available_bytes: AtomicU64,
+    /// An [`AllowedWrites`].
     allowed: AtomicU8,
     pub(in crate::store) copies: CopyRoom,
 }
 
 impl DiskGuard {
-    /// Without a path the guard reports no room only after the engine found the disk full.
+    /// Guards the file system of `path`. Without a path, the guard refuses writes only after the engine has found the
+    /// disk full.
     pub(in crate::store) fn new(path: Option<PathBuf>, reserve_bytes: Option<u64>) -> Self {
-        let (available_bytes, allowed) = (AtomicU64::new(u64::MAX), AtomicU8::new(AllowedWrites::Everything as u8));
-        let guard = Self { path, reserve_bytes, available_bytes, allowed, copies: CopyRoom::new(None) };
+        let guard = Self {
+            path,
+            reserve_bytes,
+            available_bytes: AtomicU64::new(u64::MAX),
+            allowed: AtomicU8::new(AllowedWrites::Everything as u8),
+            copies: CopyRoom::new(None),
+        };
         guard.check();
         guard
     }
@@ -60,19 +74,21 @@ impl DiskGuard {
     /// Measures the room for copies again.
     pub(in crate::store) fn measure_copy_room(&self, engine: &dyn Engine) {
         self.copies.measure(|| {
-            // In this order, a memtable that is flushed meanwhile counts twice. In the other, it would be missed.
-            let engine = engine.status();
+            // The engine is asked before the file system. A memtable that is flushed in between then counts twice,
+            // whereas in the opposite order it would not count at all.
+            let status = engine.status();
             let (available, total) = self.space()?;
+
             Some(DiskFigures {
-                data_bytes: engine.data_bytes(),
-                free_bytes: available.saturating_sub(engine.memtable_bytes),
+                data_bytes: status.data_bytes(),
+                free_bytes: available.saturating_sub(status.memtable_bytes),
                 reserve_bytes: self.reserve_bytes.unwrap_or(share_of(total)),
             })
         });
     }
 
-    /// Checks the file system again, and returns true if the result changed. If the check fails, the disk counts as
-    /// having room. The engine then reports a full disk.
+    /// Checks the file system again, and returns true if that changed which writes are allowed. If the file system does
+    /// not tell its size, all writes are allowed, and it is left to the engine to report a full disk.
     pub(in crate::store) fn check(&self) -> bool {
         let (available, total) = self.space().unwrap_or((u64::MAX, 0));
         self.evaluate(available, total)
@@ -80,33 +96,44 @@ impl DiskGuard {
 
     /// The default reserve, also used as the default for other limits.
     pub(in crate::store) fn share_bytes(&self) -> u64 {
-        self.space().map_or(RESERVE_BYTES_MAX, |(_, total)| share_of(total))
+        match self.space() {
+            Some((_, total)) => share_of(total),
+            None => RESERVE_BYTES_MAX,
+        }
     }
 
-    /// The free bytes below which writes are refused. 0 if the file system does not tell its size.
+    /// The free bytes below which writes are refused. The default is 0 if the file system does not tell its size.
     pub(in crate::store) fn reserve_bytes(&self) -> u64 {
-        self.reserve_bytes.unwrap_or_else(|| self.space().map_or(0, |(_, total)| share_of(total)))
+        if let Some(configured) = self.reserve_bytes {
+            return configured;
+        }
+        match self.space() {
+            Some((_, total)) => share_of(total),
+            None => 0,
+        }
     }
 
+    /// The available and the total number of bytes of the file system.
     fn space(&self) -> Option<(u64, u64)> {
         of(self.path.as_ref()?)
     }
 
+    /// Decides which writes are allowed with this much space. Returns true if that has changed.
     fn evaluate(&self, available: u64, total: u64) -> bool {
         self.available_bytes.store(available, Ordering::Relaxed);
         let reserve = self.reserve_bytes.unwrap_or(share_of(total));
         let before = self.allowed();
-        let has_room = |room: AllowedWrites, bytes: u64| {
-            let enough = if before < room { bytes.saturating_add(bytes / 4) } else { bytes };
-            available >= enough
+
+        let allowed = if available >= free_bytes_needed(AllowedWrites::Everything, reserve, before) {
+            AllowedWrites::Everything
+        } else if available >= free_bytes_needed(AllowedWrites::Deletes, reserve / 2, before) {
+            AllowedWrites::Deletes
+        } else {
+            AllowedWrites::Nothing
         };
-        let room = match () {
-            () if has_room(AllowedWrites::Everything, reserve) => AllowedWrites::Everything,
-            () if has_room(AllowedWrites::Deletes, reserve / 2) => AllowedWrites::Deletes,
-            () => AllowedWrites::Nothing,
-        };
-        self.allowed.store(room as u8, Ordering::Relaxed);
-        room != before
+
+        self.allowed.store(allowed as u8, Ordering::Relaxed);
+        allowed != before
     }
 
     /// Refuses all writes until the next check, because the engine found the disk full.
@@ -132,6 +159,13 @@ impl DiskGuard {
     }
 }
 
+/// The free space that `writes` need. Writes that are being refused need a quarter more than their limit, so that the
+/// guard does not switch back and forth while the free space is close to the limit.
+fn free_bytes_needed(writes: AllowedWrites, limit_bytes: u64, allowed_now: AllowedWrites) -> u64 {
+    let are_refused = allowed_now < writes;
+    if are_refused { limit_bytes.saturating_add(limit_bytes / 4) } else { limit_bytes }
+}
+
 /// The available and the total number of bytes of a file system, if it tells them.
 pub(in crate::store) fn of(path: &Path) -> Option<(u64, u64)> {
     // A simulation must not depend on the machine that runs it.
@@ -140,9 +174,12 @@ pub(in crate::store) fn of(path: &Path) -> Option<(u64, u64)> {
     }
 
     let space = rustix::fs::statvfs(path).ok().filter(|space| space.f_blocks > 0)?;
-    Some((space.f_bavail.saturating_mul(space.f_frsize), space.f_blocks.saturating_mul(space.f_frsize)))
+    let available = space.f_bavail.saturating_mul(space.f_frsize);
+    let total = space.f_blocks.saturating_mul(space.f_frsize);
+    Some((available, total))
 }
 
+/// The default reserve for a file system of `total` bytes.
 pub(super) fn share_of(total: u64) -> u64 {
     (total / RESERVE_SHARE).min(RESERVE_BYTES_MAX)
 }

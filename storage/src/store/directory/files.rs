@@ -1,8 +1,10 @@
-//! Small files that are replaced atomically: written beside the old file, fsynced and renamed, then the directory is
-//! fsynced.
+//! Reads and replaces the small files of the data directory, such as `node.json`. A replacement is atomic: the new file
+//! is written beside the old one, fsynced and renamed, and then the directory is fsynced. A *sealed* file is JSON with
+//! a checksum.
 //!
-//! A start has to replace some of them, even on a full disk. A file of zeros therefore reserves space. It is removed if
-//! there is no other space, and created again at once in the space that the replaced file leaves free.
+//! A start has to replace some of these files, even on a full disk. A file of zeros, the *reserve*, therefore holds
+//! some space. It is removed if there is no other space, and created again at once in the space that the replaced file
+//! leaves free.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind};
@@ -16,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::store::DirectoryError;
 
 /// The file that reserves space.
-const RESERVE_FILE: &str = "reserve";
+pub(super) const RESERVE_FILE: &str = "reserve";
 const RESERVE_BYTES: u64 = 1 << 20;
 /// The reserve grows in steps of this size. On a full disk it gets as many of them as possible.
 const RESERVE_STEP_BYTES: u64 = 64 << 10;
@@ -28,6 +30,7 @@ pub(in crate::store) fn replace(path: &Path, content: &[u8]) -> Result<(), Direc
             let reserve = path.with_file_name(RESERVE_FILE);
             // If there was no reserve, the second attempt returns the error.
             let _ = fs::remove_file(&reserve);
+
             let replaced = replace_with_room(path, content);
             keep_reserve(&reserve);
             replaced
@@ -38,6 +41,7 @@ pub(in crate::store) fn replace(path: &Path, content: &[u8]) -> Result<(), Direc
 
 /// Reserves space in the directory for replacing its files.
 pub(in crate::store) fn reserve(directory: &Path) {
+    // A simulation must not depend on the disk space of the machine that runs it.
     if !rondo_simulation::is_running() {
         keep_reserve(&directory.join(RESERVE_FILE));
     }
@@ -45,18 +49,19 @@ pub(in crate::store) fn reserve(directory: &Path) {
 
 /// Fills the reserve. An error is only logged: the file system may be full or may not support reservations.
 fn keep_reserve(reserve: &Path) {
-    let keep = || -> io::Result<()> {
-        let mut kept = fs::metadata(reserve).map_or(0, |metadata| metadata.len());
-        while kept < RESERVE_BYTES {
-            let file = OpenOptions::new().create(true).append(true).open(reserve)?;
-            rondo_platform::extend(&file, kept, RESERVE_STEP_BYTES)?;
-            kept += RESERVE_STEP_BYTES;
-        }
-        Ok(())
-    };
-    if let Err(error) = keep() {
+    if let Err(error) = fill_reserve(reserve) {
         tracing::debug!(%error, "no more space can be reserved for the files of the data directory");
     }
+}
+
+fn fill_reserve(reserve: &Path) -> io::Result<()> {
+    let mut reserved_bytes = fs::metadata(reserve).map_or(0, |metadata| metadata.len());
+    while reserved_bytes < RESERVE_BYTES {
+        let file = OpenOptions::new().create(true).append(true).open(reserve)?;
+        rondo_platform::extend(&file, reserved_bytes, RESERVE_STEP_BYTES)?;
+        reserved_bytes += RESERVE_STEP_BYTES;
+    }
+    Ok(())
 }
 
 /// Replaces a file, durably, without the reserve for a full disk. After a crash it has the old or the new content.
@@ -85,7 +90,7 @@ pub(in crate::store) fn read(path: &Path) -> Result<Option<Vec<u8>>, DirectoryEr
     }
 }
 
-/// JSON with a hash of its content. It is readable for people, and damage is detected.
+/// JSON with a hash of its content, the *seal*. People can read it, and damage is detected.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Sealed<T> {
@@ -102,15 +107,33 @@ fn seal_of(content: &impl Serialize) -> String {
 /// The seal of the content as it stands in the file. A record of an earlier release lacks the fields that were added
 /// since, so it would have another seal if it were encoded again.
 fn seal_as_written(file: &[u8]) -> Option<String> {
-    const CONTENT: &[u8] = br#""content":"#;
-    let (mut compact, mut in_string, mut is_escaped) = (file.to_vec(), false, false);
-    compact.retain(|&byte| {
-        in_string ^= byte == b'"' && !is_escaped;
+    const CONTENT_FIELD: &[u8] = br#""content":"#;
+
+    // The content is the last field, so it extends to the closing brace.
+    let compact = without_whitespace(file);
+    let start = memchr::memmem::find(&compact, CONTENT_FIELD)? + CONTENT_FIELD.len();
+    let content = compact[start..].strip_suffix(b"}")?;
+
+    Some(format!("{:016x}", xxh3_64(content)))
+}
+
+/// Makes JSON compact by removing the whitespace outside of its strings.
+fn without_whitespace(json: &[u8]) -> Vec<u8> {
+    let mut compact = Vec::with_capacity(json.len());
+    let mut in_string = false;
+    let mut is_escaped = false;
+
+    for &byte in json {
+        if byte == b'"' && !is_escaped {
+            in_string = !in_string;
+        }
         is_escaped = byte == b'\\' && !is_escaped;
-        in_string || !byte.is_ascii_whitespace()
-    });
-    let start = memchr::memmem::find(&compact, CONTENT)? + CONTENT.len();
-    Some(format!("{:016x}", xxh3_64(compact[start..].strip_suffix(b"}")?)))
+
+        if in_string || !byte.is_ascii_whitespace() {
+            compact.push(byte);
+        }
+    }
+    compact
 }
 
 /// Replaces a sealed JSON file, durably.
@@ -126,7 +149,9 @@ pub(in crate::store) fn read_sealed<T: Serialize + DeserializeOwned>(path: &Path
     let Some(text) = read(path)? else { return Ok(None) };
     let damaged = |reason: String| DirectoryError::Damaged { path: path.into(), reason };
     let sealed: Sealed<T> = serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
-    if sealed.xxh3 != seal_of(&sealed.content) && Some(sealed.xxh3) != seal_as_written(&text) {
+
+    let is_intact = sealed.xxh3 == seal_of(&sealed.content) || Some(sealed.xxh3) == seal_as_written(&text);
+    if !is_intact {
         return Err(damaged("its checksum does not match".into()));
     }
     Ok(Some(sealed.content))

@@ -1,11 +1,16 @@
 //! The high-water mark: the engine's last durable sequence number, stored outside of the engine. It reveals at the next
 //! start that an engine has lost acknowledged writes, because an older copy was restored or the disk ignored an fsync.
 //!
-//! The file has three slots, each in its own 4 KiB block. Slot 2 is written about once a second without an fsync. It
-//! may lag, which only makes the comparison more lenient. Slots 0 and 1 are written in turn with an fsync, at a clean
-//! shutdown and at the start that follows. A write cut short by a power loss damages at most one slot. The slot written
-//! last counts. The mark may contain only numbers that are durable in the engine. Otherwise a power loss would look
-//! like lost writes.
+//! `lifecycle.rs` reads the mark at a start, and writes it. The mark may contain only numbers that are durable in the
+//! engine. Otherwise a power loss would look like lost writes.
+//!
+//! The file has three slots, each in its own 4 KiB block, so a write that a power loss cuts short damages at most one.
+//! Every write gets the next version number, and the valid slot with the highest version counts.
+//!
+//! - Slots 0 and 1 are written with an fsync, at a start and at a clean shutdown. The version's parity selects the
+//!   slot.
+//! - Slot 2 is written about once a second without an fsync. It may lag, which only makes the comparison with the
+//!   engine more lenient.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -20,8 +25,9 @@ const MAGIC: u64 = u64::from_le_bytes(*b"RONDOMK1");
 const SLOT_BYTES: u64 = 4_096;
 const SLOTS: u64 = 3;
 const LAGGING_SLOT: u64 = 2;
-/// Magic, turn, published, counter, clean, checksum.
+/// A slot begins with six little-endian `u64`: magic, version, published, counter, clean, and a checksum of these five.
 const RECORD_BYTES: usize = 6 * 8;
+const CHECKSUM_OFFSET: usize = RECORD_BYTES - 8;
 
 /// The content of a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,42 +49,59 @@ pub(in crate::store) enum SyncMode {
     Now,
 }
 
+/// The open file of the mark.
 #[derive(Debug)]
 pub(in crate::store) struct HighWaterMarkFile {
     path: PathBuf,
     file: File,
-    turn: u64,
+    /// The version of the slot that was written last.
+    version: u64,
+}
+
+/// A valid slot of the file.
+struct Slot {
+    version: u64,
+    mark: HighWaterMark,
 }
 
 impl HighWaterMarkFile {
     /// Opens the file, or creates an empty one. The mark is `None` if no slot is valid.
     pub(in crate::store) fn open(path: &Path) -> Result<(Self, Option<HighWaterMark>), DirectoryError> {
-        if files::read(path)?.is_none_or(|content| content.len() as u64 != SLOTS * SLOT_BYTES) {
+        let has_full_size = files::read(path)?.is_some_and(|content| content.len() as u64 == SLOTS * SLOT_BYTES);
+        if !has_full_size {
             // The file gets its full size now. Later writes need no space and work on a full disk.
             files::replace(path, &vec![0; (SLOTS * SLOT_BYTES) as usize])?;
         }
+
         let opened = OpenOptions::new().read(true).write(true).open(path);
         let file = opened.map_err(DirectoryError::io("open", path))?;
-        let mut slots = Vec::new();
+
+        let mut valid_slots = Vec::new();
         for slot in 0..SLOTS {
             let mut record = [0; RECORD_BYTES];
             file.read_exact_at(&mut record, slot * SLOT_BYTES).map_err(DirectoryError::io("read", path))?;
-            slots.extend(decode(&record));
+            if let Some(valid) = decode(&record) {
+                valid_slots.push(valid);
+            }
         }
-        let newest = slots.iter().max_by_key(|(turn, _)| *turn);
-        let mark = newest.map(|(_, newest)| *newest);
-        let turn = newest.map_or(0, |(turn, _)| *turn);
-        Ok((Self { path: path.into(), file, turn }, mark))
+
+        let newest = valid_slots.iter().max_by_key(|slot| slot.version);
+        let mark = newest.map(|slot| slot.mark);
+        let version = newest.map_or(0, |slot| slot.version);
+        Ok((Self { path: path.into(), file, version }, mark))
     }
 
+    /// Writes a new version of the mark.
     pub(in crate::store) fn write(&mut self, mark: HighWaterMark, sync: SyncMode) -> Result<(), DirectoryError> {
-        self.turn += 1;
+        self.version += 1;
         let slot = match sync {
             SyncMode::Later => LAGGING_SLOT,
-            SyncMode::Now => self.turn % 2,
+            SyncMode::Now => self.version % 2,
         };
-        let written = self.file.write_all_at(&encode(self.turn, mark), slot * SLOT_BYTES);
-        written.map_err(DirectoryError::io("write", &self.path))?;
+
+        let record = encode(self.version, mark);
+        self.file.write_all_at(&record, slot * SLOT_BYTES).map_err(DirectoryError::io("write", &self.path))?;
+
         match sync {
             SyncMode::Later => Ok(()),
             SyncMode::Now => self.file.sync_data().map_err(DirectoryError::io("fsync", &self.path)),
@@ -86,22 +109,31 @@ impl HighWaterMarkFile {
     }
 }
 
-fn encode(turn: u64, mark: HighWaterMark) -> [u8; RECORD_BYTES] {
+fn encode(version: u64, mark: HighWaterMark) -> [u8; RECORD_BYTES] {
     let mut record = [0; RECORD_BYTES];
-    let fields = [MAGIC, turn, mark.published, mark.counter, u64::from(mark.clean)];
+    let fields = [MAGIC, version, mark.published, mark.counter, u64::from(mark.clean)];
     for (at, field) in fields.iter().enumerate() {
         record[at * 8..at * 8 + 8].copy_from_slice(&field.to_le_bytes());
     }
-    let checksum = xxh3_64(&record[..RECORD_BYTES - 8]);
-    record[RECORD_BYTES - 8..].copy_from_slice(&checksum.to_le_bytes());
+
+    let checksum = xxh3_64(&record[..CHECKSUM_OFFSET]);
+    record[CHECKSUM_OFFSET..].copy_from_slice(&checksum.to_le_bytes());
     record
 }
 
-fn decode(record: &[u8; RECORD_BYTES]) -> Option<(u64, HighWaterMark)> {
+/// Returns `None` if the slot is damaged or was never written.
+fn decode(record: &[u8; RECORD_BYTES]) -> Option<Slot> {
     let (fields, _) = record.as_chunks::<8>();
-    let field = |at: usize| u64::from_le_bytes(fields[at]);
-    let whole = field(0) == MAGIC && field(5) == xxh3_64(&record[..RECORD_BYTES - 8]) && field(4) <= 1;
-    whole.then(|| (field(1), HighWaterMark { published: field(2), counter: field(3), clean: field(4) == 1 }))
+    let [magic, version, published, counter, clean, checksum] =
+        std::array::from_fn(|at| u64::from_le_bytes(fields[at]));
+
+    let is_valid = magic == MAGIC && checksum == xxh3_64(&record[..CHECKSUM_OFFSET]) && clean <= 1;
+    if !is_valid {
+        return None;
+    }
+
+    let mark = HighWaterMark { published, counter, clean: clean == 1 };
+    Some(Slot { version, mark })
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The content of `node.json`: the identity of this node, and which of its data can be trusted.
+//! The content of `node.json` in the data directory: who this node is, and which of its data can be trusted. The file
+//! is read at every start, and changed only through [`DataDirectory`](super::DataDirectory).
 
 use rondo_ring::NodeId;
 use rondo_simulation::mutant;
@@ -15,14 +16,17 @@ use crate::versions::ActorId;
 #[serde(deny_unknown_fields)]
 pub(in crate::store) struct Identity {
     pub(in crate::store) node: NodeId,
+    /// The id of the cluster, or `None` before the node has joined one.
     #[serde(serialize_with = "cluster_to_hex", deserialize_with = "cluster_from_hex")]
     pub(in crate::store) cluster: Option<u128>,
+    /// The node's recent starts, each with its storage instance.
     pub(in crate::store) starts: StartHistory,
+    /// The partitions that may lack writes. Their reads do not count towards a quorum until they have been refilled.
     pub(in crate::store) distrust: UntrustedPartitions,
-    /// The names of engines that were moved aside and may have writes that are missing here.
+    /// The folder names of damaged engines that were moved aside, and may have writes that are missing here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(in crate::store) unread: Vec<String>,
-    /// The folder for everything of this node, once it is no member any more. The next start moves it there.
+    /// Set once the node is no longer a member: the folder into which the next start moves the node's files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::store) left: Option<String>,
 }
@@ -30,8 +34,11 @@ pub(in crate::store) struct Identity {
 impl Identity {
     /// The identity of a new node.
     pub(in crate::store) fn new() -> Result<Self, DirectoryError> {
+        let high_bits = u128::from(random()?);
+        let low_bits = u128::from(random()?);
+
         Ok(Self {
-            node: NodeId(u128::from(random()?) << 64 | u128::from(random()?)),
+            node: NodeId(high_bits << 64 | low_bits),
             cluster: None,
             starts: StartHistory::default(),
             distrust: UntrustedPartitions::Nothing,
@@ -42,12 +49,15 @@ impl Identity {
 
     /// Counts one more start with the same instance. The first start creates the instance.
     pub(in crate::store) fn count_start(&mut self) -> Result<(), DirectoryError> {
-        let instance = self.starts.instance().map_or_else(new_instance, Ok)?;
+        let instance = match self.starts.instance() {
+            Some(instance) => instance,
+            None => new_instance()?,
+        };
         self.starts.count(instance);
         Ok(())
     }
 
-    /// Continues this start with another instance.
+    /// Continues this start with another instance. `served` says whether that instance has begun to serve requests.
     pub(in crate::store) fn set_instance(&mut self, instance: ActorId, served: bool) {
         self.starts.push(Start { counter: self.starts.counter(), instance }, served);
     }
@@ -55,13 +65,18 @@ impl Identity {
 
 /// Creates an instance id of 64 random bits.
 pub(in crate::store) fn new_instance() -> Result<ActorId, DirectoryError> {
-    if mutant("reuses instances") { Ok(ActorId(7)) } else { random().map(ActorId) }
+    if mutant("reuses instances") {
+        return Ok(ActorId(7));
+    }
+    random().map(ActorId)
 }
 
+/// A random number from the simulator's seed if a simulation is running, and otherwise from the operating system.
 fn random() -> Result<u64, DirectoryError> {
-    rondo_simulation::random()
-        .map_or_else(getrandom::u64, Ok)
-        .map_err(|error| DirectoryError::Random(error.to_string()))
+    match rondo_simulation::random() {
+        Some(number) => Ok(number),
+        None => getrandom::u64().map_err(|error| DirectoryError::Random(error.to_string())),
+    }
 }
 
 fn cluster_to_hex<S: Serializer>(cluster: &Option<u128>, serializer: S) -> Result<S::Ok, S::Error> {

@@ -1,5 +1,14 @@
-//! The life cycle of a store in its data directory: it is opened, begins to serve, updates its mark once a second, and
-//! is closed.
+//! The life cycle of a store in its data directory. It has four steps:
+//!
+//! 1. [`Lifecycle::open`] opens the engine, and finds out whether it has lost writes.
+//! 2. [`Lifecycle::begin`] records the peers' verdict on this start and chooses the storage instance. Then the store
+//!    serves.
+//! 3. [`Store::tick`] does the maintenance, once a second.
+//! 4. [`Store::close`] records a clean shutdown, so that the next start can keep the instance and the Merkle trees.
+//!
+//! Lost writes are found with the *mark* (`high_water_mark.rs`), a file beside the engine with the engine's last
+//! durable sequence number. A write can be *published*, which means visible to reads, before it is on disk. To learn
+//! which number is durable, the store writes a *barrier*: a small row with an fsync, which covers all writes before it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,17 +34,19 @@ use crate::versions::ActorId;
 pub(in crate::store) const MARK_FILE: &str = "mark";
 const DIGESTS_FILE: &str = "digests";
 const FLUSHED_TREES_FILE: &str = "digests-flushed";
-/// When a write of this row is durable, everything before it is too.
+/// The row that a barrier writes. Its value is the engine's published sequence number when the barrier was queued.
 const BARRIER_ROW: &[u8] = b"store/mark";
 
 /// The additional state of a store that has a data directory.
 pub(in crate::store) struct Lifecycle {
     pub(in crate::store) directory: Arc<DataDirectory>,
     pub(in crate::store) open_engine: OpenEngine,
+    /// The number of damaged engines that were moved aside, as of this start.
     pub(in crate::store) quarantined: usize,
+    /// The Merkle trees as of the engine's last flush, from which a start after a crash restores the trees.
     pub(in crate::store) flushed_trees: Arc<FlushedTrees>,
     mark: Mutex<HighWaterMarkFile>,
-    /// The mark found when the directory was opened. `None` if it is no longer valid.
+    /// The mark found when the directory was opened. `None` if there was none, or if the engine has lost writes.
     opened_mark: Option<HighWaterMark>,
     /// True if no peer can have seen a write of this instance.
     instance_is_new: bool,
@@ -44,12 +55,21 @@ pub(in crate::store) struct Lifecycle {
     barrier: Barrier,
 }
 
-/// The barrier is a write that shows what is durable. The tick sends at most one per second, and only after other writes.
+/// The state of the barriers that the tick sends: at most one per second, and only after other writes.
 #[derive(Debug, Default)]
 struct Barrier {
     running: AtomicBool,
-    /// The number of writes queued before the last barrier.
+    /// The number of writes queued before the last barrier that succeeded.
     writes: AtomicU64,
+}
+
+/// Where the engine of this start comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EngineOrigin {
+    /// It was in the data directory.
+    Existing,
+    /// It is new and empty, because the previous engine was missing or has been quarantined.
+    Created,
 }
 
 impl Lifecycle {
@@ -60,58 +80,48 @@ impl Lifecycle {
         clock: &dyn WallClock,
         open_engine: OpenEngine,
     ) -> Result<(Self, Arc<dyn Engine>), DirectoryError> {
-        let path = directory.engine_path();
-        let is_gone = !path.try_exists().map_err(DirectoryError::io("look for", &path))?;
         let has_served = directory.starts().has_served();
-        if is_gone && has_served {
-            // Recorded before an empty engine exists, which the next start would take for this node's data.
-            directory.declare_lost(None)?;
-        }
-        let (engine, is_aside) = match open_engine(&path) {
-            Err(EngineError::Damaged(reason)) if !is_gone => {
-                let aside = directory.quarantine(clock.now_us())?;
-                tracing::error!(
-                    %reason, aside = %aside.display(),
-                    "the whole storage engine is damaged: it was moved aside, and the other replicas will refill this \
-                     node"
-                );
-                (open_engine(&path)?, true)
-            }
-            opened => (opened?, false),
-        };
+        let (engine, origin) = open_or_replace_engine(&directory, clock, &open_engine)?;
+
         let (mark_file, mark) = HighWaterMarkFile::open(&directory.file(MARK_FILE))?;
         let published = engine.published();
         directory.note_opened(published);
-        let is_behind = mark.is_none_or(|mark| mark.published > published);
-        let is_lost = has_served && (is_gone || is_aside || is_behind);
-        if is_lost {
+
+        // A node that has never served has acknowledged no write, so it cannot have lost one.
+        let is_behind_mark = mark.is_none_or(|mark| mark.published > published);
+        let has_lost_writes = has_served && (origin == EngineOrigin::Created || is_behind_mark);
+        if has_lost_writes {
             tracing::error!(
                 published,
                 marked = mark.map(|mark| mark.published),
                 "the storage engine may be missing acknowledged writes: reads from this node count only after a refill"
             );
+
+            // For a new engine, the loss was recorded before the engine was created.
+            if origin == EngineOrigin::Existing {
+                directory.declare_lost(None)?;
+            }
         }
-        if is_lost && !is_gone && !is_aside {
-            directory.declare_lost(None)?;
-        }
+
         let flushed_trees = Arc::new(FlushedTrees::new(directory.file(FLUSHED_TREES_FILE)));
         engine.observe_flushes(flushed_trees.clone());
+
         let lifecycle = Self {
             flushed_trees,
             quarantined: directory.quarantined()?,
-            instance_is_new: is_lost || directory.instance_is_new(),
+            instance_is_new: has_lost_writes || directory.instance_is_new(),
             directory,
             open_engine,
             mark: Mutex::new(mark_file),
-            opened_mark: mark.filter(|_| !is_lost),
+            opened_mark: if has_lost_writes { None } else { mark },
             durable: AtomicU64::new(published),
             barrier: Barrier::default(),
         };
         Ok((lifecycle, engine))
     }
 
-    /// The last dot counter. It is exact after a clean shutdown. After any other the instance is new and the value
-    /// hardly matters.
+    /// The last dot counter. It is exact after a clean shutdown. After a crash the node takes a new instance, so the
+    /// value hardly matters.
     pub(in crate::store) fn counter(&self) -> u64 {
         self.opened_mark.map_or(0, |mark| mark.counter)
     }
@@ -123,11 +133,7 @@ impl Lifecycle {
         partitions: PartitionCount,
         engine: &dyn Engine,
     ) -> Result<Option<Trees>, DirectoryError> {
-        let clean = self.opened_mark.filter(|mark| mark.clean);
-        let never_served = !self.directory.starts().has_served();
-        let keeps = verdict == StartVerdict::Confirmed && (clean.is_some() || never_served);
-        let current = self.directory.start().instance;
-        let instance = if keeps || self.instance_is_new { current } else { identity::new_instance()? };
+        let instance = self.choose_instance(verdict)?;
         self.directory.change(|identity| {
             identity.starts.serve(verdict, instance);
             if matches!(verdict, StartVerdict::Stale { .. }) {
@@ -135,39 +141,104 @@ impl Lifecycle {
             }
             identity.distrust = std::mem::take(&mut identity.distrust).in_partitions(partitions);
         })?;
-        let barrier = engine.get(Keyspace::Meta, BARRIER_ROW);
-        let same_engine =
-            |mark: &HighWaterMark| matches!(&barrier, Ok(Some(row)) if row[..] == mark.published.to_le_bytes());
-        let replay = engine.take_replay();
-        let mut trees = clean
-            .filter(same_engine)
-            .and_then(|mark| digests::load(&self.directory.file(DIGESTS_FILE), partitions, mark));
-        if trees.is_some() {
-            self.flushed_trees.check_last_record(partitions, engine);
-        } else if let Some(replay) = replay {
-            trees = self.flushed_trees.load(partitions, engine, replay);
-        }
 
-        let mark =
-            HighWaterMark { published: self.durable.load(Ordering::Acquire), counter: self.counter(), clean: false };
+        let trees = self.load_trees(partitions, engine);
+
+        // The mark must stop saying "clean" before the first write, or a crash would look like a clean shutdown.
+        let published = self.durable.load(Ordering::Acquire);
+        let mark = HighWaterMark { published, counter: self.counter(), clean: false };
         self.mark.lock().write(mark, SyncMode::Now)?;
 
-        // The file belongs to the previous mark, so it only takes space from now on.
+        // The saved trees belong to the previous mark, so their file only takes space from now on.
         let _ = std::fs::remove_file(self.directory.file(DIGESTS_FILE));
         Ok(trees)
     }
 
+    /// The mark of the last shutdown, if that was clean.
+    fn clean_mark(&self) -> Option<HighWaterMark> {
+        self.opened_mark.filter(|mark| mark.clean)
+    }
+
+    /// The storage instance with which this start serves. An instance that may have forgotten a write must make no more
+    /// dots, because they could repeat or cover the dot of that write (S2).
+    fn choose_instance(&self, verdict: StartVerdict) -> Result<ActorId, DirectoryError> {
+        let never_served = !self.directory.starts().has_served();
+        let current = self.directory.start().instance;
+
+        let has_all_writes = verdict == StartVerdict::Confirmed && (self.clean_mark().is_some() || never_served);
+        if has_all_writes || self.instance_is_new {
+            return Ok(current);
+        }
+        identity::new_instance()
+    }
+
+    /// Loads the Merkle trees that an earlier process has saved. `None` if they have to be rebuilt from the rows.
+    fn load_trees(&self, partitions: PartitionCount, engine: &dyn Engine) -> Option<Trees> {
+        let last_barrier = engine.get(Keyspace::Meta, BARRIER_ROW);
+        let replay = engine.take_replay();
+
+        // A clean shutdown saves the trees. They describe this engine only if its last barrier is the one in the mark.
+        if let Some(mark) = self.clean_mark()
+            && let Ok(Some(barrier)) = &last_barrier
+            && barrier[..] == mark.published.to_le_bytes()
+            && let Some(trees) = digests::load(&self.directory.file(DIGESTS_FILE), partitions, mark)
+        {
+            self.flushed_trees.check_last_record(partitions, engine);
+            return Some(trees);
+        }
+
+        // Otherwise the trees of the last flush can be brought up to date with what the commit log has replayed.
+        self.flushed_trees.load(partitions, engine, replay?)
+    }
+
     /// Records a clean shutdown after the engine was closed. Everything accepted is then in the engine.
     fn end(&self, serving: &ServingState, actor: ActorId, counter: u64) -> Result<(), DirectoryError> {
+        // The store takes a new instance while it runs if it may have lost a write. The next start continues with that
+        // one.
         if actor != self.directory.start().instance {
             self.directory.change(|identity| identity.set_instance(actor, true))?;
         }
+
         let mark = HighWaterMark { published: self.durable.load(Ordering::Acquire), counter, clean: true };
         if let Err(error) = digests::save(&self.directory.file(DIGESTS_FILE), &serving.trees, mark) {
             // A remaining file is ignored, because it belongs to an earlier mark.
             tracing::warn!(%error, "the Merkle trees were not saved: the next start has to rebuild them");
         }
+
         self.mark.lock().write(mark, SyncMode::Now)
+    }
+}
+
+/// Opens the engine of the directory. If it is missing or damaged as a whole, records the loss and creates an empty
+/// one.
+fn open_or_replace_engine(
+    directory: &DataDirectory,
+    clock: &dyn WallClock,
+    open_engine: &OpenEngine,
+) -> Result<(Arc<dyn Engine>, EngineOrigin), DirectoryError> {
+    let path = directory.engine_path();
+
+    let exists = path.try_exists().map_err(DirectoryError::io("look for", &path))?;
+    if !exists {
+        // The loss is recorded first. After a crash, the next start would take an empty engine for this node's data.
+        if directory.starts().has_served() {
+            directory.declare_lost(None)?;
+        }
+        return Ok((open_engine(&path)?, EngineOrigin::Created));
+    }
+
+    match open_engine(&path) {
+        Ok(engine) => Ok((engine, EngineOrigin::Existing)),
+        Err(EngineError::Damaged(reason)) => {
+            let aside = directory.quarantine(clock.now_us())?;
+            tracing::error!(
+                %reason, aside = %aside.display(),
+                "the whole storage engine is damaged: it was moved aside, and the other replicas will refill this \
+                 node"
+            );
+            Ok((open_engine(&path)?, EngineOrigin::Created))
+        }
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -177,25 +248,19 @@ impl Store {
     pub fn tick(&self) {
         let core = &self.core;
         core.clock.tick();
-        if core.writes.guard.check() {
-            let (low, available_bytes) = (core.writes.guard.is_low(), core.writes.guard.available_bytes());
-            if low {
-                tracing::warn!(low, available_bytes, "the disk is nearly full: new values are refused");
-            } else {
-                tracing::info!(low, available_bytes, "the disk has room for new values again");
-            }
-        }
-        core.engine.set_reserve(core.writes.guard.reserve_bytes());
-        core.writes.guard.measure_copy_room(&*core.engine);
+        core.check_disk_space();
+
         if !core.is_only_copying() {
             self.peer_disks().save_reports();
             self.sizes().save_due();
         }
+
         let Some(serving) = core.serving.get() else { return };
         if let Err(error) = core.handle_damage(serving) {
             tracing::error!(%error, "damage cannot be handled until the affected partitions are recorded");
         }
         core.hints.count_again(&*core.engine, core.clock.seconds());
+
         if let Some(lifecycle) = &core.lifecycle {
             lifecycle.directory.reserve();
             lifecycle.flushed_trees.catch_up(&*core.engine);
@@ -212,10 +277,14 @@ impl Store {
         if version >= ClusterVersion::ROW_HEADS {
             self.core.engine.summarize_with(summary::summarize_with_head);
         }
-        if let Some(lifecycle) = self.core.lifecycle.as_ref().filter(|_| version >= ClusterVersion::EXACT_WRITES) {
+
+        if version >= ClusterVersion::EXACT_WRITES
+            && let Some(lifecycle) = &self.core.lifecycle
+        {
             lifecycle.flushed_trees.enable();
         }
         self.core.indexes.follow_cluster_version(version);
+
         if version >= ClusterVersion::REMOVED_RECEIPTS {
             self.core.writes.removed_receipts.make_durable();
         }
@@ -223,38 +292,68 @@ impl Store {
     }
 
     /// Writes everything that was accepted, saves the Merkle trees and marks the shutdown as clean. Later writes fail.
-    /// The mark gets the number of the last barrier: a number without a log record would look like a lost write.
     pub fn close(&self) -> Result<(), DirectoryError> {
         let core = &self.core;
         self.sizes().save_all();
+
+        // The mark gets the number of this last barrier. A number that has no record in the commit log would look like
+        // a lost write at the next start.
         if let Some(lifecycle) = &core.lifecycle {
             core.send_barrier(lifecycle, core.writes.sync_progress.total());
         }
+
         self.peer_disks().save_reports();
         core.engine.close()?;
-        match (&core.lifecycle, core.serving.get()) {
-            (Some(lifecycle), Some(serving)) => {
-                lifecycle.end(serving, core.dots.session(&*core.engine).actor, core.dots.last_counter())
-            }
-            _ => Ok(()),
+
+        if let Some(lifecycle) = &core.lifecycle
+            && let Some(serving) = core.serving.get()
+        {
+            let actor = core.dots.session(&*core.engine).actor;
+            lifecycle.end(serving, actor, core.dots.last_counter())?;
         }
+        Ok(())
     }
 }
 
 impl Drop for Store {
-    /// The callbacks of queued writes keep the engine alive. If it ended only with the last of them, a flush or a compaction
-    /// could still be changing files after the directory was unlocked, copied or removed.
+    /// Ends the engine's threads now. The callbacks of queued writes keep the engine alive, so otherwise a flush or a
+    /// compaction could still be changing files after the directory was unlocked, copied or removed.
     fn drop(&mut self) {
         self.core.engine.end_threads();
     }
 }
 
 impl StoreCore {
-    /// Whether copies have arrived since the last tick, and no other writes. Any other row would hold them up until they are
-    /// flushed.
+    /// Measures the free space, and updates the limits that depend on it.
+    fn check_disk_space(&self) {
+        let guard = &self.writes.guard;
+
+        let has_changed = guard.check();
+        if has_changed {
+            let low = guard.is_low();
+            let available_bytes = guard.available_bytes();
+            if low {
+                tracing::warn!(low, available_bytes, "the disk is nearly full: new values are refused");
+            } else {
+                tracing::info!(low, available_bytes, "the disk has room for new values again");
+            }
+        }
+
+        self.engine.set_reserve(guard.reserve_bytes());
+        guard.measure_copy_room(&*self.engine);
+    }
+
+    /// Whether rows copied from other nodes have arrived since the last tick, and no other writes. The tick then saves
+    /// nothing, because any other row would hold up the copies until they are flushed.
     fn is_only_copying(&self) -> bool {
-        let is_quiet = |it: &Lifecycle| it.barrier.writes.load(Ordering::Acquire) == self.writes.sync_progress.total();
-        self.writes.sync_progress.take_is_copying() && self.lifecycle.as_ref().is_some_and(is_quiet)
+        if !self.writes.sync_progress.take_is_copying() {
+            return false;
+        }
+        let Some(lifecycle) = &self.lifecycle else { return false };
+
+        // The total does not include copies.
+        let writes_at_last_barrier = lifecycle.barrier.writes.load(Ordering::Acquire);
+        writes_at_last_barrier == self.writes.sync_progress.total()
     }
 
     /// Writes the number of the last completed barrier into the mark, and sends the next barrier if there were writes
@@ -268,16 +367,19 @@ impl StoreCore {
         if let Err(error) = lifecycle.mark.lock().write(mark, SyncMode::Later) {
             tracing::warn!(%error, "the high-water mark could not be written");
         }
+
         let writes = self.writes.sync_progress.total();
         if writes != lifecycle.barrier.writes.load(Ordering::Acquire) {
             self.send_barrier(lifecycle, writes);
         }
     }
 
+    /// Queues a barrier, unless one is running. `writes` is the number of writes that were queued before it.
     fn send_barrier(self: &Arc<Self>, lifecycle: &Lifecycle, writes: u64) {
         if lifecycle.barrier.running.swap(true, Ordering::AcqRel) {
             return;
         }
+
         let core = self.clone();
         let done = Box::new(move |result: Result<(), EngineError>| {
             let Some(lifecycle) = &core.lifecycle else { return };
@@ -286,6 +388,7 @@ impl StoreCore {
             }
             lifecycle.barrier.running.store(false, Ordering::Release);
         });
+
         if self.sync(done).is_err() {
             lifecycle.barrier.running.store(false, Ordering::Release);
         }
@@ -293,8 +396,10 @@ impl StoreCore {
 
     /// Queues a barrier. When it is done, the mark and the peers can learn that all earlier writes are on disk.
     pub(in crate::store) fn sync(self: &Arc<Self>, done: WriteCallback) -> Result<(), EngineError> {
-        let (core, published, sync_point) =
-            (self.clone(), self.engine.published(), self.writes.sync_progress.sync_point());
+        let core = self.clone();
+        let published = self.engine.published();
+        let sync_point = self.writes.sync_progress.sync_point();
+
         let done = Box::new(move |result: Result<(), EngineError>| {
             if result.is_ok() {
                 if let Some(lifecycle) = &core.lifecycle {
@@ -304,31 +409,44 @@ impl StoreCore {
             }
             done(result);
         });
+
         let value = Some(Bytes::copy_from_slice(&published.to_le_bytes()));
         let row = Write { keyspace: Keyspace::Meta, key: Bytes::from_static(BARRIER_ROW), value };
         self.engine.submit(self.engine.generation(), SmallVec::from([row]), Durability::Fsync, done)
     }
 
-    /// Begins to serve calls.
+    /// Loads the state that requests need, and begins to serve them as the instance `actor`.
     pub(in crate::store) fn serve(&self, actor: ActorId, trees: Trees) -> Result<(), DirectoryError> {
         self.dots.begin(&*self.engine, actor);
-        let (serving, forgotten) = ServingState::new(trees, &*self.engine, self.clock.steady());
-        if !forgotten.is_empty() {
+
+        let (serving, without_promises) = ServingState::new(trees, &*self.engine, self.clock.steady());
+        if !without_promises.is_empty() {
             tracing::error!(
-                partitions = forgotten.len(),
+                partitions = without_promises.len(),
                 "promises to leaders cannot be read; refilling their partitions"
             );
-            self.record_loss(&serving, &forgotten)?;
+            self.record_loss(&serving, &without_promises)?;
         }
+
+        // If rows may have been reaped and the disk does not say when, any receipt up to now may have gone with them.
         let now_us = self.clock.now_us();
-        if !self.writes.removed_receipts.load(&*self.engine, now_us) && serving.stable.allow_reaping() {
+        let knows_removal_times = self.writes.removed_receipts.load(&*self.engine, now_us);
+        if !knows_removal_times && serving.stable.allow_reaping() {
             self.writes.removed_receipts.note_unknown(now_us);
         }
+
         self.handle_damage(&serving)?;
-        self.recovery.eligibility.untrusted().into_iter().for_each(|partition| serving.stable.suspend(partition));
+
+        // With its stable context, a partition that lacks writes would take the missing versions for replaced ones.
+        for partition in self.recovery.eligibility.untrusted() {
+            serving.stable.suspend(partition);
+        }
+
         // Of two concurrent calls the first one wins. Both used the same directory.
         let serving = self.serving.get_or_init(|| serving);
-        self.lifecycle.iter().for_each(|lifecycle| lifecycle.flushed_trees.follow(serving.trees.clone()));
+        if let Some(lifecycle) = &self.lifecycle {
+            lifecycle.flushed_trees.follow(serving.trees.clone());
+        }
         Ok(())
     }
 }

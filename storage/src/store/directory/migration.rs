@@ -1,4 +1,5 @@
-//! Migrates an engine of format 1 to the present format.
+//! Migrates an engine of format 1, that of the first release, to the present format. [`DataDirectory::migrate`] runs at
+//! every start before the store opens its engine, and usually finds nothing to do.
 //!
 //! The rows are copied into a new engine beside the old one, which is only read. The new engine is then closed, opened
 //! again and checked. Only after that are the two exchanged. The names in the directory tell the next start where an
@@ -31,7 +32,7 @@ const NEW_DIR: &str = "engine.new";
 const OLD_DIR: &str = "engine.old";
 /// Takes the place of [`OLD_DIR`] if the old engine is damaged. It is never removed.
 const DAMAGED_DIR: &str = "quarantine-format-1";
-/// The last start of each other node. The present format has them in the engine.
+/// The file in which format 1 keeps the last start of each other node. The present format keeps them in the engine.
 const STARTS_FILE: &str = "starts.json";
 
 /// How far a migration is, in percent of its current step.
@@ -58,28 +59,36 @@ impl DataDirectory {
         Ok(OldEngine::is_in(&self.engine_path())?)
     }
 
-    /// Brings the engine to the present format, unless it has that. Continues an interrupted migration. If the old
-    /// files are damaged, they are kept, and this node's reads count only after a refill.
+    /// Brings the engine to the present format if necessary, or continues an interrupted migration. If the old files
+    /// are damaged, they are kept, and this node's reads count towards a quorum only after a refill.
     ///
     /// # Errors
     /// The disk has too little space, or returned an error. No data is lost, and the call can be repeated.
     pub fn migrate(&self, options: &EngineOptions, report: &dyn Fn(MigrationProgress)) -> Result<(), DirectoryError> {
-        let (engine, new, old) = (self.engine_path(), self.file(NEW_DIR), self.file(OLD_DIR));
+        let engine = self.engine_path();
+        let new = self.file(NEW_DIR);
+        let old = self.file(OLD_DIR);
+
+        // Each of the three steps is one row of the table at the top of this file.
         if self.needs_migration()? {
-            let aside = self.build_new_engine(options, report)?;
-            rename(&engine, &self.file(aside))?;
+            let name_for_old = self.build_new_engine(options, report)?;
+            rename(&engine, &self.file(name_for_old))?;
         }
+
         if exists(&new)? {
+            // The old engine is renamed only after the new one has passed its check.
             let is_checked = !exists(&engine)? && (exists(&old)? || exists(&self.file(DAMAGED_DIR))?);
-            // Otherwise an operator has taken the old engine away in the middle.
             if is_checked {
-                rename(&new, &engine)?
+                rename(&new, &engine)?;
             } else {
-                remove(&new)?
+                // An operator has taken the old engine away in the middle of the migration.
+                remove(&new)?;
             }
+
             // If this fails, a small file stays that is never read.
             let _ = fs::remove_file(self.file(STARTS_FILE));
         }
+
         if exists(&old)? && exists(&engine)? {
             // The previous process may have ended between its rename and the sync.
             files::sync_parent(&engine)?;
@@ -88,18 +97,25 @@ impl DataDirectory {
         Ok(())
     }
 
-    /// Returns the name that the old engine gets.
+    /// Copies the rows into `engine.new`, and checks them. Returns the name to which the old engine is to be renamed.
     fn build_new_engine(
         &self,
         options: &EngineOptions,
         report: &dyn Fn(MigrationProgress),
     ) -> Result<&'static str, DirectoryError> {
         options.validate()?;
-        let (old, path) = (OldEngine::open(&self.engine_path())?, self.file(NEW_DIR));
+        let old = OldEngine::open(&self.engine_path())?;
+        let path = self.file(NEW_DIR);
+
         let resumed = NewEngine::resume(&path, &old, options)?;
-        self.check_space(&old, resumed.as_ref().map_or(0, NewEngine::bytes), options)?;
+        let written_bytes = resumed.as_ref().map_or(0, NewEngine::bytes);
+        self.check_space(&old, written_bytes, options)?;
+
         tracing::info!(bytes = old.bytes(), resumed = resumed.is_some(), "migrating the storage engine from format 1");
-        let new = resumed.map_or_else(|| NewEngine::create(&path, &old, options, &self.file(STARTS_FILE)), Ok)?;
+        let new = match resumed {
+            Some(new) => new,
+            None => NewEngine::create(&path, &old, options, &self.file(STARTS_FILE))?,
+        };
         let ledger = new.fill(&old, report)?;
 
         let engine = DiskEngine::open(&path, options)?;
@@ -110,9 +126,11 @@ impl DataDirectory {
             return Err(DirectoryError::MigrationDiffers(self.path().into()));
         }
         tracing::info!("the migrated engine has been verified, and replaces the old one");
-        // The release of format 1 would take the new engine for a damaged one, and begin with an empty one. It refuses a
-        // `node.json` that has this number.
+
+        // The old release must not start here from now on: it would take the new engine for a damaged one, and begin
+        // with an empty one. It refuses a `node.json` that contains the engine's sequence number.
         self.change(|identity| identity.starts.note_opened(engine.published()))?;
+
         self.record_old_damage(&old, ledger.damage.as_deref())
     }
 
@@ -128,12 +146,24 @@ impl DataDirectory {
         }
     }
 
-    /// The mark is compared here, because the batches of the copy raise the new engine above it.
+    /// Records a loss if the old engine is damaged or behind the high-water mark, the file with its last durable
+    /// sequence number. Returns the name to which the old engine is to be renamed.
     fn record_old_damage(&self, old: &OldEngine, damage: Option<&str>) -> Result<&'static str, DirectoryError> {
+        // The mark cannot be left to the usual check at the start, because the copy raises the new engine above it.
         let (_, mark) = HighWaterMarkFile::open(&self.file(MARK_FILE))?;
-        let is_behind = mark.is_some_and(|mark| mark.published > old.last_sequence());
-        let damage = damage.or(is_behind.then_some("the end of the commit log is missing"));
-        let Some(reason) = damage.filter(|_| self.starts().has_served()) else { return Ok(OLD_DIR) };
+        let is_behind_mark = mark.is_some_and(|mark| mark.published > old.last_sequence());
+
+        let reason = match damage {
+            Some(reason) => reason,
+            None if is_behind_mark => "the end of the commit log is missing",
+            None => return Ok(OLD_DIR),
+        };
+
+        // A node that has never served has acknowledged no write, so it cannot have lost one.
+        if !self.starts().has_served() {
+            return Ok(OLD_DIR);
+        }
+
         tracing::error!(
             reason, aside = %self.file(DAMAGED_DIR).display(),
             "the old engine is damaged: its readable rows were migrated, its files are kept, and the other replicas \

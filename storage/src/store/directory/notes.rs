@@ -1,4 +1,5 @@
-//! Small records of the node, by name.
+//! Lets the layers above the store keep small, named records in the engine. They are local to this node and are never
+//! replicated. Each is a row of [`Keyspace::Meta`] under the prefix `node/`.
 
 use bytes::Bytes;
 use smallvec::SmallVec;

@@ -1,4 +1,8 @@
-//! Reads the data of nodes that do not run, such as those of a region that was given up. It takes no part in any cluster.
+//! Reads the data directories of stopped nodes for `rondo restore`, such as those of a region that was given up. The
+//! reader takes no part in any cluster.
+//!
+//! Each disk has one sorted sequence of objects, and one of hints for each node that it kept hints for. [`OldObjects`]
+//! reads all these sequences side by side, and merges the copies of each key into one object.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -30,7 +34,9 @@ pub struct OldDisks {
 struct Disk {
     path: PathBuf,
     engine: DiskEngine,
+    /// Whether rows that cannot be read are skipped. Otherwise they are an error.
     skips_damage: bool,
+    /// Whether such a row has been met.
     is_damaged: Cell<bool>,
     _lock: File,
 }
@@ -46,7 +52,7 @@ pub struct OldObjects<'a> {
 struct Cursor<'a> {
     disk: &'a Disk,
     keyspace: Keyspace,
-    /// What all its rows begin with.
+    /// The prefix of its rows: empty for objects, and the id of the target node for hints.
     prefix: Vec<u8>,
     /// Where the next page begins. `None` at the end.
     from: Option<Vec<u8>>,
@@ -54,20 +60,26 @@ struct Cursor<'a> {
 }
 
 impl OldDisks {
-    /// Opens data directories, or folders that were set aside. A directory with such a folder stands for that folder. Rows
-    /// that cannot be read are an error, unless they are to be skipped.
+    /// Opens data directories, or the `left-…` folders in which they keep the data of earlier nodes. If a directory has
+    /// such folders, they are read in its place. Rows that cannot be read are an error, unless `skips_damage` is set.
     pub fn open(paths: &[PathBuf], skips_damage: bool) -> Result<Self, DirectoryError> {
-        let (mut disks, mut first) = (Vec::new(), None);
+        let mut disks = Vec::new();
+        let mut first_cluster = None;
+
         for path in paths {
+            // This fails if the format is too new for this release.
             read_format(path)?;
+
             let aside = folders_set_aside(path)?;
-            for path in if aside.is_empty() { vec![path.clone()] } else { aside } {
-                let here = cluster_of(&path)?;
-                let asked = *first.get_or_insert(here);
-                if here != asked {
-                    return Err(DirectoryError::Foreign { path, here, asked });
+            let folders = if aside.is_empty() { vec![path.clone()] } else { aside };
+
+            for folder in folders {
+                let cluster = cluster_of(&folder)?;
+                let expected = *first_cluster.get_or_insert(cluster);
+                if cluster != expected {
+                    return Err(DirectoryError::Foreign { path: folder, here: cluster, asked: expected });
                 }
-                disks.push(Disk::open(path, skips_damage)?);
+                disks.push(Disk::open(folder, skips_damage)?);
             }
         }
         Ok(Self { disks })
@@ -88,47 +100,64 @@ impl OldDisks {
         let mut cursors = Vec::new();
         for disk in &self.disks {
             cursors.push(Cursor::new(disk, Keyspace::Objects, Vec::new()));
-            let mut next = Some(0_u128);
-            while let Some(from) = next
+
+            // The row of a hint begins with the id of its target. So one seek finds each target, and the next seek
+            // begins at the following id.
+            let mut next_target = Some(0_u128);
+            while let Some(from) = next_target
                 && let Some((row, _)) = disk.scan(Keyspace::Hints, &from.to_be_bytes(), 1)?.first()
                 && let Some(target) = row.first_chunk::<{ size_of::<NodeId>() }>()
             {
                 cursors.push(Cursor::new(disk, Keyspace::Hints, target.to_vec()));
-                next = u128::from_be_bytes(*target).checked_add(1);
+                next_target = u128::from_be_bytes(*target).checked_add(1);
             }
         }
         Ok(OldObjects { cursors })
     }
 }
 
+/// The id of the cluster whose data is in the folder. Fails if the node never joined a cluster, or has no engine.
 fn cluster_of(path: &Path) -> Result<u128, DirectoryError> {
-    let cluster = files::read_sealed::<Identity>(&path.join(IDENTITY_FILE))?.and_then(|identity| identity.cluster);
-    cluster.filter(|_| path.join(ENGINE_DIR).exists()).ok_or_else(|| DirectoryError::NoData(path.into()))
+    let identity = files::read_sealed::<Identity>(&path.join(IDENTITY_FILE))?;
+    match identity.and_then(|identity| identity.cluster) {
+        Some(cluster) if path.join(ENGINE_DIR).exists() => Ok(cluster),
+        _ => Err(DirectoryError::NoData(path.into())),
+    }
 }
 
 impl Disk {
     fn open(path: PathBuf, skips_damage: bool) -> Result<Self, DirectoryError> {
         let lock = lock(&path)?;
         let engine = DiskEngine::open_with_summaries(&path.join(ENGINE_DIR), &EngineOptions::default(), summarize)?;
+
+        // The replay of the commit log is only needed to restore Merkle trees.
         drop(engine.take_replay());
+
         Ok(Self { path, engine, skips_damage, is_damaged: Cell::new(false), _lock: lock })
     }
 
+    /// Reads up to `limit` rows, and skips damaged ones if that is allowed.
     fn scan(&self, keyspace: Keyspace, from: &[u8], limit: usize) -> Result<Rows, DirectoryError> {
         loop {
-            let (scanned, damage) = (self.engine.scan(keyspace, from, None, limit), self.engine.damage());
-            if damage.is_empty() {
+            let scanned = self.engine.scan(keyspace, from, None, limit);
+            let damaged_ranges = self.engine.damage();
+            if damaged_ranges.is_empty() {
                 return Ok(scanned?);
             }
+
+            // Once the engine has given up a damaged range, a scan can pass it. So a failed scan is tried again.
             self.note_damage()?;
-            damage.iter().for_each(|damage| self.engine.give_up(damage));
-            if scanned.is_ok() {
-                return Ok(scanned?);
+            for damage in &damaged_ranges {
+                self.engine.give_up(damage);
+            }
+
+            if let Ok(rows) = scanned {
+                return Ok(rows);
             }
         }
     }
 
-    /// Fails unless damage is to be skipped.
+    /// Notes that a row cannot be read. Fails unless such rows are to be skipped.
     fn note_damage(&self) -> Result<(), DirectoryError> {
         self.is_damaged.set(true);
         if self.skips_damage { Ok(()) } else { Err(self.damaged()) }
@@ -149,16 +178,24 @@ impl Drop for Disk {
 impl OldObjects<'_> {
     /// Returns the next object.
     pub fn next_object(&mut self) -> Result<Option<(Key, Object)>, DirectoryError> {
-        self.cursors.iter_mut().try_for_each(Cursor::fill)?;
-        let heads = self.cursors.iter().filter_map(|cursor| cursor.page.front());
-        let Some(key) = heads.map(|(key, _)| key).min_by_key(|key| key.row()).cloned() else { return Ok(None) };
-        let pages = self.cursors.iter_mut().map(|cursor| &mut cursor.page);
-        let copies =
-            pages.filter(|page| page.front().is_some_and(|(it, _)| *it == key)).filter_map(VecDeque::pop_front);
-        Ok(copies.reduce(|(key, mut merged), (_, copy)| {
-            merged.merge(copy);
-            (key, merged)
-        }))
+        for cursor in &mut self.cursors {
+            cursor.fill()?;
+        }
+
+        let next_keys = self.cursors.iter().filter_map(|cursor| cursor.page.front()).map(|(key, _)| key);
+        let Some(lowest_key) = next_keys.min_by_key(|key| key.row()).cloned() else { return Ok(None) };
+
+        let mut merged: Option<(Key, Object)> = None;
+        for cursor in &mut self.cursors {
+            let Some((key, copy)) = cursor.page.pop_front_if(|(key, _)| *key == lowest_key) else { continue };
+            match &mut merged {
+                Some((_, object)) => {
+                    object.merge(copy);
+                }
+                None => merged = Some((key, copy)),
+            }
+        }
+        Ok(merged)
     }
 }
 
@@ -175,6 +212,7 @@ impl<'a> Cursor<'a> {
             let mut rows = self.disk.scan(self.keyspace, &from, PAGE_ROWS)?;
             rows.retain(|(row, _)| row.starts_with(&self.prefix));
             self.from = rows.last().map(|(last, _)| [last, &[0][..]].concat());
+
             for (row, value) in rows {
                 match self.decode(row, value) {
                     Some(found) => self.page.push_back(found),
@@ -185,6 +223,7 @@ impl<'a> Cursor<'a> {
         Ok(())
     }
 
+    /// Decodes the row of an object or a hint. `None` if it is damaged.
     fn decode(&self, row: Bytes, value: Bytes) -> Option<(Key, Object)> {
         let (key, envelope) = match self.keyspace {
             Keyspace::Hints => hints::parts_of(&row, &value).map(|(_, key, envelope)| (key, envelope))?,

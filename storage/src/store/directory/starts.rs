@@ -1,9 +1,16 @@
-//! Judges whether a data directory is the one from which this node last served, or an old copy of it.
+//! Decides whether a data directory is the one from which this node last served, or an old copy of it, such as a
+//! restored snapshot. A starting node calls [`assess_start`] before it serves, and again for each peer that answers
+//! later.
 //!
-//! An old copy looks correct by itself. Only the peers can reveal it. Every start of a node has a number, and so has
-//! every write of its engine. The peers remember the last of both that the node reported ([`ReportedDisk`]). A
-//! directory that does not reach these numbers did not make those writes. `docs/decisions/0004-storage-instances.md`
-//! explains the reasons.
+//! An old copy looks correct by itself, so only the peers can reveal it. Every start of a node has a number, and so has
+//! every write of its engine. The peers remember the last of both that the node reported ([`ReportedDisk`]):
+//!
+//! 1. During start 3, an operator takes a snapshot of the disk, when the engine is at write 60.
+//! 2. The node goes on, and tells its peers that write 70 is on disk.
+//! 3. The operator restores the snapshot. Start 4 opens an engine that ends at write 60.
+//! 4. A peer remembers "start 3, write 70", so the directory is stale and must be refilled.
+//!
+//! `docs/decisions/0004-storage-instances.md` explains the design.
 
 use rondo_simulation::{mutant, reached};
 use serde::{Deserialize, Serialize};
@@ -64,7 +71,8 @@ fn is_zero(number: &u64) -> bool {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct StartHistory {
-    lived: Vec<RecordedStart>,
+    /// Oldest first. A start that has changed its instance has one entry for each instance.
+    entries: Vec<RecordedStart>,
 }
 
 impl StartHistory {
@@ -73,12 +81,12 @@ impl StartHistory {
 
     /// The counter of this start, or 0 before the first.
     pub fn counter(&self) -> u64 {
-        self.lived.last().map_or(0, |lived| lived.start.counter)
+        self.entries.last().map_or(0, |entry| entry.start.counter)
     }
 
     /// This start; `None` before the first.
     pub fn last(&self) -> Option<Start> {
-        self.lived.last().map(|lived| lived.start)
+        self.entries.last().map(|entry| entry.start)
     }
 
     /// The current instance of this start.
@@ -88,12 +96,12 @@ impl StartHistory {
 
     /// The instances of the remembered starts.
     pub fn instances(&self) -> impl Iterator<Item = ActorId> {
-        self.lived.iter().map(|lived| lived.start.instance)
+        self.entries.iter().map(|entry| entry.start.instance)
     }
 
     /// Returns true if any start served, or if the history does not go back to the first start.
     pub fn has_served(&self) -> bool {
-        self.lived.len() >= Self::KEPT || self.lived.iter().any(|lived| lived.served)
+        self.is_full() || self.entries.iter().any(|entry| entry.served)
     }
 
     /// Adds a start that has not served yet.
@@ -103,81 +111,107 @@ impl StartHistory {
 
     /// Records the engine's highest sequence number when it was opened.
     pub fn note_opened(&mut self, published: u64) {
-        if let Some(lived) = self.lived.last_mut() {
-            lived.since = lived.since.max(published);
+        if let Some(entry) = self.entries.last_mut() {
+            entry.since = entry.since.max(published);
         }
     }
 
-    /// Records that this start serves as this instance. A stale start continues above the counters that the peers saw,
-    /// so that the next start can be confirmed.
+    /// Records that this start serves as this instance.
     pub fn serve(&mut self, verdict: StartVerdict, instance: ActorId) {
-        let mut counter = self.counter();
-        if let StartVerdict::Stale { highest_seen } = verdict {
-            counter = counter.max(highest_seen.saturating_add(1));
-        }
-        self.push(Start { counter, instance }, true);
-        if matches!(verdict, StartVerdict::Stale { .. }) {
-            self.admit_loss();
+        match verdict {
+            StartVerdict::Confirmed | StartVerdict::Unconfirmed => {
+                self.push(Start { counter: self.counter(), instance }, true);
+            }
+            StartVerdict::Stale { highest_seen } => {
+                // The counter continues above all that the peers have seen, so that the next start can be confirmed.
+                let counter = self.counter().max(highest_seen.saturating_add(1));
+                self.push(Start { counter, instance }, true);
+                self.admit_loss();
+            }
         }
     }
 
-    /// Records that the loss of writes is known. What the peers remember of them then has no effect on later verdicts.
+    /// Records that a loss of writes is known. Later starts are then not found stale merely because a peer still
+    /// remembers the lost writes.
     pub(in crate::store) fn admit_loss(&mut self) {
-        self.lived.iter_mut().for_each(|lived| lived.since = u64::MAX);
-    }
-
-    /// Adds a start, or another instance of the current start. If both are the same as before, only `served` is
-    /// updated.
-    pub(in crate::store) fn push(&mut self, start: Start, served: bool) {
-        let same = self.lived.last().filter(|lived| lived.start.counter == start.counter);
-        let since = same.map_or(0, |lived| lived.since);
-        match self.lived.last_mut() {
-            Some(lived) if lived.start == start => lived.served |= served,
-            _ => self.lived.push(RecordedStart { start, served, since }),
+        for entry in &mut self.entries {
+            entry.since = u64::MAX;
         }
-        let surplus = self.lived.len().saturating_sub(Self::KEPT);
-        self.lived.drain(..surplus);
     }
 
-    /// Returns true if this directory made that start. A start may be in the history several times, with different
-    /// instances.
-    fn knows(&self, start: Start) -> bool {
-        self.lived.iter().any(|lived| lived.start == start)
+    /// Adds a start, or another instance of the current start. If the counter and the instance are both unchanged, only
+    /// `served` is updated.
+    pub(in crate::store) fn push(&mut self, start: Start, served: bool) {
+        match self.entries.last_mut() {
+            Some(last) if last.start == start => last.served |= served,
+            // A new instance of the same start uses the engine that this start has opened.
+            Some(last) if last.start.counter == start.counter => {
+                let since = last.since;
+                self.entries.push(RecordedStart { start, served, since });
+            }
+            _ => self.entries.push(RecordedStart { start, served, since: 0 }),
+        }
+
+        let surplus = self.entries.len().saturating_sub(Self::KEPT);
+        self.entries.drain(..surplus);
     }
 
-    /// Returns true if a start between that one and this one served.
-    fn served_after(&self, counter: u64) -> bool {
-        let earlier = |lived: &&RecordedStart| lived.start.counter > counter && lived.start.counter < self.counter();
-        self.lived.iter().filter(earlier).any(|lived| lived.served)
+    /// Whether earlier starts may have been dropped from the history.
+    fn is_full(&self) -> bool {
+        self.entries.len() >= Self::KEPT
     }
 
-    /// Returns true if that start had writes on disk that were missing when the next start opened the engine. Starts
-    /// that never served are skipped, because they may have ended before they opened the engine.
-    fn lacks(&self, seen: &ReportedDisk) -> bool {
-        let is_now = |lived: &RecordedStart| lived.start.counter == self.counter();
-        let mut later = self.lived.iter().filter(|lived| lived.start.counter > seen.start.counter);
-        later.find(|lived| lived.served || is_now(lived)).is_some_and(|next| next.since < seen.durable)
+    /// Whether the start with this counter is older than all that the history still has.
+    fn has_forgotten(&self, counter: u64) -> bool {
+        self.is_full() && self.entries.first().is_some_and(|oldest| counter < oldest.start.counter)
     }
 
-    fn forgot(&self, counter: u64) -> bool {
-        self.lived.len() >= Self::KEPT && self.lived.first().is_some_and(|lived| counter < lived.start.counter)
+    /// Whether `start` was made by another copy of this directory: the history goes back far enough, but lacks it.
+    fn is_of_another_copy(&self, start: Start) -> bool {
+        let is_known = self.entries.iter().any(|entry| entry.start == start);
+        !is_known && !self.has_forgotten(start.counter)
+    }
+
+    /// Whether a start after `counter` and before the current one has served.
+    fn has_served_after(&self, counter: u64) -> bool {
+        let current = self.counter();
+        self.entries.iter().any(|entry| entry.served && counter < entry.start.counter && entry.start.counter < current)
+    }
+
+    /// Whether the reported start had writes on disk that were missing when the next start opened the engine.
+    fn lacks_writes_of(&self, reported: &ReportedDisk) -> bool {
+        let mut later_starts = self.entries.iter().filter(|entry| entry.start.counter > reported.start.counter);
+
+        // Earlier starts that never served are skipped, because they may have ended before they opened the engine.
+        let next_start = later_starts.find(|entry| entry.served || entry.start.counter == self.counter());
+        next_start.is_some_and(|next| next.since < reported.durable)
     }
 }
 
-/// Judges a start by what each reachable peer remembers of this node (`None`: nothing). Ask a peer before this node
+/// Assesses a start by what each reachable peer remembers of this node (`None`: nothing). Ask a peer before this node
 /// reports anything about this start to it.
 pub fn assess_start(ours: &StartHistory, seen: impl IntoIterator<Item = Option<ReportedDisk>>) -> StartVerdict {
-    let seen: Vec<ReportedDisk> = seen.into_iter().flatten().filter(|_| !mutant("believes its disk")).collect();
-    let highest_seen = seen.iter().map(|seen| seen.start.counter).max().unwrap_or(0);
-    let of_another = |start: Start| !ours.knows(start) && !ours.forgot(start.counter);
-    if highest_seen >= ours.counter() || seen.iter().any(|seen| of_another(seen.start) || ours.lacks(seen)) {
+    let mut seen: Vec<ReportedDisk> = seen.into_iter().flatten().collect();
+    if mutant("believes its disk") {
+        seen.clear();
+    }
+    let highest_seen = seen.iter().map(|reported| reported.start.counter).max().unwrap_or(0);
+
+    // This start has not been reported yet. If a peer has seen its number or a higher one, a newer copy made that
+    // start.
+    let is_counter_used = highest_seen >= ours.counter();
+    let contradicts = |reported| ours.lacks_writes_of(reported) || ours.is_of_another_copy(reported.start);
+    if is_counter_used || seen.iter().any(contradicts) {
         reached("old disks detected");
         return StartVerdict::Stale { highest_seen };
     }
-    // If no peer saw this node and none of its starts served, it cannot have lost anything and is confirmed.
-    if ours.served_after(highest_seen) || ours.forgot(highest_seen) {
+
+    // No peer that answered has seen the last start that served, or the history is too short to tell.
+    if ours.has_served_after(highest_seen) || ours.has_forgotten(highest_seen) {
         return StartVerdict::Unconfirmed;
     }
+
+    // This includes a node that has never served and that no peer has seen, because it cannot have lost anything.
     StartVerdict::Confirmed
 }
 
@@ -253,10 +287,10 @@ mod tests {
         (1..=100).for_each(|counter| ours.push(start(counter, A), false));
         assert_eq!(assess_start(&ours, [seen(2, B)]), StartVerdict::Unconfirmed);
         assert_eq!(assess_start(&ours, [seen(99, A)]), StartVerdict::Confirmed);
-        assert_eq!(ours.lived.len(), StartHistory::KEPT);
+        assert_eq!(ours.entries.len(), StartHistory::KEPT);
     }
 
-    /// Start 3 served until its engine had written `durable`. Start 4 opens the engine at `note_opened` and is judged.
+    /// Start 3 served until its engine had written `durable`. Start 4 opens the engine at `opened` and is assessed.
     fn evaluated(opened: u64, durable: u64) -> StartVerdict {
         let mut ours = history(3);
         ours.push(start(3, A), true);

@@ -1,4 +1,8 @@
-//! Copies the rows of an engine of format 1. Objects and hints keep their bytes, and so their contexts and ETags.
+//! The first step of a migration: copies the rows of an engine of format 1 into a new engine. Objects and hints keep
+//! their bytes, and so their contexts and ETags.
+//!
+//! The rows are written in batches. Each batch includes the [`Ledger`], which says how far the copy has come, so a
+//! migration that is interrupted resumes after its last batch.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,7 +21,7 @@ use crate::store::rows::index::{IndexChange, IndexEntries};
 use crate::store::{DirectoryError, ReportedDisk, Start};
 use crate::versions::Object;
 
-/// A batch ends after this many bytes, or after those of a memtable.
+/// A batch ends after this many bytes, or at the size of a memtable if that is smaller.
 const BATCH_BYTES: u64 = 1 << 20;
 /// The objects come last, because their tokens tell the progress.
 const KEYSPACES: [(OldKeyspace, Keyspace); 3] = [
@@ -36,7 +40,7 @@ pub(super) struct NewEngine {
 }
 
 impl NewEngine {
-    fn over(engine: DiskEngine, ledger: Ledger, options: &EngineOptions) -> Self {
+    fn new(engine: DiskEngine, ledger: Ledger, options: &EngineOptions) -> Self {
         let batch_bytes_max = BATCH_BYTES.min(options.memtable_bytes);
         Self { engine, ledger, batch: Batch::new(), batch_bytes: 0, batch_bytes_max }
     }
@@ -53,12 +57,15 @@ impl NewEngine {
             && ledger.source == old.fingerprint()
             && engine.damage().is_empty()
         {
-            return Ok(Some(Self::over(engine, ledger, options)));
+            return Ok(Some(Self::new(engine, ledger, options)));
         }
-        remove(path).map(|()| None)
+
+        remove(path)?;
+        Ok(None)
     }
 
-    /// The batches continue the numbers of the old engine, so the high-water mark stays valid.
+    /// Creates an empty engine. Its sequence numbers continue those of the old engine, so that the high-water mark,
+    /// which records the last durable number, stays valid.
     pub(super) fn create(
         path: &Path,
         old: &OldEngine,
@@ -66,11 +73,14 @@ impl NewEngine {
         starts_file: &Path,
     ) -> Result<Self, DirectoryError> {
         let engine = DiskEngine::create_after(path, old.last_sequence(), options)?;
-        let mut new = Self::over(engine, Ledger { source: old.fingerprint(), ..Ledger::default() }, options);
+        let ledger = Ledger { source: old.fingerprint(), ..Ledger::default() };
+
+        let mut new = Self::new(engine, ledger, options);
         new.add(Keyspace::Meta, Bytes::from_static(peer_disks::ROW), reported_disks(starts_file)?);
         Ok(new)
     }
 
+    /// The size of the tables that have been written so far.
     pub(super) fn bytes(&self) -> u64 {
         self.engine.status().table_bytes
     }
@@ -89,30 +99,42 @@ impl NewEngine {
                     Keyspace::Objects => self.add_object(key, value),
                     _ => self.add(to, key, value),
                 }
+
                 if self.batch_bytes >= self.batch_bytes_max {
                     self.commit(old)?;
                     report(self.progress());
                 }
             }
         }
+
         self.commit(old)?;
         self.engine.close()?;
         Ok(self.ledger)
     }
 
-    /// Adds the entries of the index too. Format 1 has names of deleted keys, and nothing on expired or dead rows.
+    /// Adds an object with its index entries, such as its name and its expiry times. They are derived from the object,
+    /// because format 1 keeps the names of deleted keys, and has no entries for expired or dead rows.
     fn add_object(&mut self, row: Bytes, envelope: Bytes) {
         let Ok(object) = Object::decode(&envelope) else {
             self.ledger.damage.get_or_insert_with(|| "the envelope of an object is damaged".into());
             return;
         };
-        let mut entries = Batch::new();
-        IndexChange { before: Some(IndexEntries::default()), after: IndexEntries::of(&object) }
-            .write(&row, &mut entries);
+
+        let index = IndexChange { before: Some(IndexEntries::default()), after: IndexEntries::of(&object) };
+        let mut writes = Batch::new();
+        index.write(&row, &mut writes);
+
         // Siblings that expire at the same time share an entry, which the ledger must count once.
-        let entries: BTreeMap<_, _> =
-            entries.into_iter().filter_map(|it| Some(((it.keyspace, it.key), it.value?))).collect();
-        entries.into_iter().for_each(|((keyspace, key), value)| self.add(keyspace, key, value));
+        let mut entries = BTreeMap::new();
+        for write in writes {
+            if let Some(value) = write.value {
+                entries.insert((write.keyspace, write.key), value);
+            }
+        }
+
+        for ((keyspace, key), value) in entries {
+            self.add(keyspace, key, value);
+        }
         self.add(Keyspace::Objects, row, envelope);
     }
 
@@ -122,24 +144,29 @@ impl NewEngine {
         self.batch.push(Write { keyspace, key, value: Some(value) });
     }
 
+    /// Writes the batch together with the ledger, and waits for the result.
     fn commit(&mut self, old: &OldEngine) -> Result<(), EngineError> {
-        self.ledger.damage = self.ledger.damage.take().or_else(|| old.damage().map(String::from));
+        if self.ledger.damage.is_none() {
+            self.ledger.damage = old.damage().map(String::from);
+        }
         self.batch.push(self.ledger.row());
         self.batch_bytes = 0;
+
         let (sender, written) = sync_channel(1);
         let done = Box::new(move |result| drop(sender.try_send(result)));
         self.engine.submit_copy(self.engine.generation(), std::mem::take(&mut self.batch), done)?;
         written.recv().unwrap_or(Err(EngineError::Closed))
     }
 
-    /// Row keys begin with a hash, so the last one tells which share of them is copied.
+    /// Row keys begin with a hash, so the first byte of the last copied key tells which share of the rows is copied.
     fn progress(&self) -> MigrationProgress {
         let first_byte = self.ledger.after[Keyspace::Objects as usize].first().map_or(0, |&byte| u32::from(byte));
         MigrationProgress::Copied((100 * first_byte / 256) as u8)
     }
 }
 
-/// Converts the starts of the other nodes, which reveal an old copy of their disks.
+/// Converts the file with the last starts of the other nodes into the row that the present format uses. The starts are
+/// needed to notice when one of these nodes starts on an old copy of its disk.
 fn reported_disks(starts_file: &Path) -> Result<Bytes, DirectoryError> {
     let starts: BTreeMap<NodeId, Start> = match files::read_sealed(starts_file) {
         Err(error @ DirectoryError::Damaged { .. }) => {
@@ -148,6 +175,7 @@ fn reported_disks(starts_file: &Path) -> Result<Bytes, DirectoryError> {
         }
         read => read?.unwrap_or_default(),
     };
+
     let disks: BTreeMap<_, _> =
         starts.into_iter().map(|(node, start)| (node, ReportedDisk { start, durable: 0 })).collect();
     Ok(serde_json::to_vec(&disks).expect("numbers have a JSON form").into())

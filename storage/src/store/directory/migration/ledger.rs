@@ -1,4 +1,8 @@
-//! What a migration has written so far. Every batch has this record, so the two agree after any crash (E1, E7).
+//! The ledger records what a migration from format 1 has written to the new engine so far. An interrupted migration
+//! resumes from it, and a finished one is checked against it.
+//!
+//! The ledger is a row of the new engine, and every batch of copied rows includes it. A crash loses only whole batches,
+//! and only the latest ones, so the ledger always agrees with the rows (E1, E7).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -10,14 +14,16 @@ use crate::engine::{Engine, EngineError, Keyspace, Write};
 const ROW: &[u8] = b"store/migration";
 const PAGE_ROWS: usize = 4_096;
 
+/// The progress of a migration.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Ledger {
     /// The fingerprint of the old engine.
     pub(super) source: u64,
     /// The last key that was copied, by keyspace.
     pub(super) after: [Bytes; 4],
+    /// The checksum of all rows that were written, except for the ledger itself.
     pub(super) written: RowSum,
-    /// The first damage of the old engine.
+    /// A description of the first damage that was found in the old engine.
     pub(super) damage: Option<String>,
 }
 
@@ -30,17 +36,22 @@ pub(super) struct RowSum {
 
 impl RowSum {
     pub(super) fn add(&mut self, keyspace: Keyspace, key: &[u8], value: &[u8]) {
+        let key_hash = xxh3_64_with_seed(key, keyspace as u64);
+        let row_hash = xxh3_64_with_seed(value, key_hash);
+
         self.rows += 1;
-        self.hash = self.hash.wrapping_add(xxh3_64_with_seed(value, xxh3_64_with_seed(key, keyspace as u64)));
+        self.hash = self.hash.wrapping_add(row_hash);
     }
 }
 
 impl Ledger {
-    /// `None` if the engine has none that can be read.
+    /// Reads the ledger of an engine. `None` if it is missing or cannot be read.
     pub(super) fn read(engine: &dyn Engine) -> Option<Self> {
-        postcard::from_bytes(&engine.get(Keyspace::Meta, ROW).ok()??).ok()
+        let Ok(Some(value)) = engine.get(Keyspace::Meta, ROW) else { return None };
+        postcard::from_bytes(&value).ok()
     }
 
+    /// The write that stores this ledger.
     pub(super) fn row(&self) -> Write {
         let value = postcard::to_vec(self).expect("invariant: writing to a vector cannot fail");
         Write { keyspace: Keyspace::Meta, key: Bytes::from_static(ROW), value: Some(value.into()) }
@@ -49,6 +60,7 @@ impl Ledger {
     /// Reads all rows of the engine. Returns true if they are exactly those that were written.
     pub(super) fn matches(&self, engine: &dyn Engine, report: &dyn Fn(MigrationProgress)) -> Result<bool, EngineError> {
         let mut found = RowSum::default();
+
         for keyspace in Keyspace::ALL {
             let mut from = Vec::new();
             loop {
@@ -57,12 +69,22 @@ impl Ledger {
                     rows => rows?,
                 };
                 let Some((last, _)) = rows.last() else { break };
+
+                // The next page begins at the smallest key after `last`.
                 from = [last, &[0][..]].concat();
-                let copied = rows.iter().filter(|(key, _)| keyspace != Keyspace::Meta || key != ROW);
-                copied.for_each(|(key, value)| found.add(keyspace, key, value));
-                report(MigrationProgress::Checked((100 * found.rows / self.written.rows.max(1)).min(100) as u8));
+
+                for (key, value) in &rows {
+                    let is_ledger = keyspace == Keyspace::Meta && key == ROW;
+                    if !is_ledger {
+                        found.add(keyspace, key, value);
+                    }
+                }
+
+                let percent = 100 * found.rows / self.written.rows.max(1);
+                report(MigrationProgress::Checked(percent.min(100) as u8));
             }
         }
+
         Ok(found == self.written && engine.damage().is_empty())
     }
 }
