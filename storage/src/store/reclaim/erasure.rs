@@ -1,4 +1,5 @@
-//! Removes deleted, expired and overwritten values from the files. The other modules here remove them only from the rows.
+//! Erasure removes deleted, expired and overwritten values from the engine's files, for operators who must be sure that
+//! they are gone. Reaping and expiry only change the rows, so the old bytes stay on disk until their file is rewritten.
 
 use std::path::PathBuf;
 
@@ -18,12 +19,13 @@ pub enum ErasureFailure {
 }
 
 impl Recovery<'_> {
-    /// Takes the next step of an erasure, and returns the bytes that are left. See [`Engine::erase`](crate::engine::Engine::erase).
-    /// Waits for the disk.
+    /// Takes the next step of an erasure, and returns the bytes that are left. Waits for the disk. See
+    /// [`Engine::erase`](crate::engine::Engine::erase).
     pub fn erase(&self, bytes_max: u64) -> Result<u64, ErasureFailure> {
         let left_bytes = self.core.engine.erase(bytes_max)?;
 
-        // Such a folder may have the last copy of a write, so only an operator can give it up.
+        // The erasure is incomplete while the data directory has a folder with a damaged engine, or with the data of an
+        // earlier node. Such a folder may have the last copy of a write, so only an operator may delete it.
         if left_bytes == 0
             && let Some(lifecycle) = &self.core.lifecycle
             && let Some(folder) = lifecycle.directory.old_folder()?

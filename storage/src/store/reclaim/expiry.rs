@@ -1,12 +1,14 @@
-//! Gives back the space of expired values. An object whose values have expired keeps its versions and their context, so
-//! that no older value comes back, but loses the values.
+//! A background pass that reclaims the space of expired values. An object loses its expired values, but keeps their
+//! versions and its context, so that no older value comes back.
 //!
-//! Each replica does this by its own clock, but never before the members agree that the time has come. If a replica has
-//! dropped a value too early all the same, it comes back from the others.
+//! The pass finds the values through the *expiry index* in [`Keyspace::Meta`], whose entries consist of an expiry time
+//! and the row key of an object. Each replica runs the pass by its own clock, but drops nothing before the members
+//! agree that the time has come. If a replica has dropped a value too early all the same, the others send it again.
 //!
-//! A document stays whole until the replicas [agree](super::reap) on its end, because one of them may have renewed it. It only loses
-//! its name and its entries in indexes, so that listings and queries do not read it. Its entry in the index of expiry times stays,
-//! and gets its size as a value.
+//! An expired document stays whole until the replicas [agree](super::reap) that it has expired, because one of them may
+//! have renewed it. Meanwhile it is *unlisted*: it loses its name and its entries in secondary indexes, so that
+//! listings and queries do not read it. Its entry in the expiry index stays, and gets the document's size as its value.
+//! The pass adds up these sizes for the node's status.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,6 +19,7 @@ use rondo_ring::Epoch;
 use rondo_simulation::reached;
 use smallvec::SmallVec;
 
+use super::reap::OldRow;
 use crate::Key;
 use crate::engine::{Batch, Durability, Keyspace, Rows, Write};
 use crate::store::directory::disk_space::AllowedWrites;
@@ -32,21 +35,25 @@ use crate::versions::Object;
 
 /// A value is dropped this long after it has expired. Until then, a node whose clock is behind may still return it.
 const KEPT_FOR_US: u64 = 60_000_000;
-/// Pause in seconds after everything is dropped.
+/// The pause between two passes.
 const PAUSE_SECONDS: u64 = 10;
-/// Expired documents are counted anew at this average rate, so that a long outage costs no more than a short one.
+/// The expired documents are recounted at this average rate. They pile up while a member is down, and this limit keeps
+/// the work per second the same in a long outage as in a short one.
 const COUNTED_PER_SECOND: u64 = 1_000;
 
-/// Goes through the index of expiry times, up to the present.
+/// Goes through the expiry index, up to the present. A pass usually continues where the last one ended. A *recount*
+/// begins at the start of the index, and so meets all unlisted documents again.
 #[derive(Default)]
 pub(in crate::store) struct Expiry {
     /// The next pass begins at this second.
     next_pass: u64,
-    /// The second in which a pass last began at the start of the index. The others go on where the last one has ended.
+    /// The second in which the last recount began.
     counted_at: u64,
+    /// The expiry time at which the last pass ends, in µs since 1970.
     done_until_us: u64,
-    /// The expired documents that were met since then, and their size.
+    /// The number of unlisted documents that were met since the last recount began.
     documents: u64,
+    /// Their total size.
     bytes: u64,
 }
 
@@ -57,34 +64,57 @@ impl Job for Expiry {
     const PAGE_ROWS: usize = 1_024;
 
     fn take_due(&mut self, store: &StoreCore) -> Option<Range<u64>> {
-        let now = Some(store.clock.seconds()).filter(|now| *now >= self.next_pass)?;
+        let now = store.clock.seconds();
+        if now < self.next_pass {
+            return None;
+        }
+
+        // Change feeds learn of expiries from the same index, so entries that they have not read yet must stay.
         let until_us = store.dropped_until_us().min(store.buckets.unnoted_expiries_us());
-        if now >= self.counted_at + self.documents / COUNTED_PER_SECOND || until_us < self.done_until_us {
+
+        let is_recount_due = now >= self.counted_at + self.documents / COUNTED_PER_SECOND;
+        let has_time_gone_back = until_us < self.done_until_us;
+        if is_recount_due || has_time_gone_back {
             *self = Self { counted_at: now, ..Self::default() };
         }
-        Some(std::mem::replace(&mut self.done_until_us, until_us)..until_us)
+
+        let from_us = self.done_until_us;
+        self.done_until_us = until_us;
+        Some(from_us..until_us)
     }
 
     fn page(&mut self, store: &Arc<StoreCore>, times: &Range<u64>, cursor: &mut Cursor) -> Result<(), StoreError> {
         self.next_pass = store.clock.seconds() + PAUSE_SECONDS;
         store.check_space(AllowedWrites::Deletes)?;
+
         // The clock may have been put right since the pass began.
         let until_us = times.end.min(store.dropped_until_us());
-        let [from, to] = [times.start, until_us].map(|time| expiry_row(time, &[]));
-        let expired = cursor.read(store, Keyspace::Meta, &from, Some(&to))?;
-        store.prefetch_expired(&expired);
+        let from = expiry_row(times.start, &[]);
+        let to = expiry_row(until_us, &[]);
+        let entries = cursor.read(store, Keyspace::Meta, &from, Some(&to))?;
+        store.prefetch_expired(&entries);
 
-        for (expiry, size) in &expired {
-            let kept = match (size.first_chunk(), Key::from_row(row_expiring(expiry))) {
-                // The entry of a damaged row outlives it. Once the replicas have agreed on its expiry, the row is looked up.
-                (Some(size), Ok(key)) if !store.is_agreed(&key, expiry) => Some(u64::from_le_bytes(*size)),
-                (_, Ok(key)) => store.drop_values(&key, expiry, until_us)?,
-                (_, Err(_)) => store.remove_entry(expiry, cursor.generation).map(|()| None)?,
+        for (entry, noted_size) in &entries {
+            let Ok(key) = Key::from_row(row_expiring(entry)) else {
+                store.remove_entry(entry, cursor.generation)?;
+                continue;
             };
-            self.documents += u64::from(kept.is_some());
-            self.bytes += kept.unwrap_or(0);
+
+            // An unlisted document is counted from its entry alone. But an entry can outlive its row, if the row was
+            // damaged. So once the replicas have agreed on the expiry, the row is looked up again.
+            let unlisted_bytes = match noted_size.first_chunk() {
+                Some(size) if !store.is_expiry_agreed(&key, entry) => Some(u64::from_le_bytes(*size)),
+                _ => store.drop_values(&key, entry, until_us)?,
+            };
+
+            if let Some(bytes) = unlisted_bytes {
+                self.documents += 1;
+                self.bytes += bytes;
+            }
         }
-        if expired.is_empty() {
+
+        // An empty page ends the pass, so the totals are complete.
+        if entries.is_empty() {
             store.counters.expired_documents.store(self.documents, Ordering::Relaxed);
             store.counters.expired_bytes.store(self.bytes, Ordering::Relaxed);
         }
@@ -92,6 +122,7 @@ impl Job for Expiry {
     }
 
     fn postpone(&mut self, _: &StoreCore, _: Range<u64>, error: &StoreError) {
+        // The next pass begins at the start of the index.
         *self = Self { next_pass: self.next_pass, ..Self::default() };
         tracing::debug!(%error, "expired values are dropped later");
     }
@@ -103,19 +134,22 @@ impl StoreCore {
         self.clock.agreed_us().saturating_sub(KEPT_FOR_US)
     }
 
-    /// Whether all replicas know that the time of this entry has passed.
-    fn is_agreed(&self, key: &Key, expiry: &[u8]) -> bool {
-        time_of_expiry(expiry) <= self.serving.get().map(|serving| serving.stable.of(key).expired_us)
+    /// Whether all replicas know that the time in this entry of the expiry index has passed.
+    fn is_expiry_agreed(&self, key: &Key, entry: &[u8]) -> bool {
+        time_of_expiry(entry) <= self.serving.get().map(|serving| serving.stable.of(key).expired_us)
     }
 
-    /// Prefetches the rows that a page of the index of expiry times will read.
+    /// Prefetches the rows that the pass will read for these entries. Where it can, it takes only a row's *head*, which
+    /// is the object without its large values.
     fn prefetch_expired(&self, entries: &Rows) {
         let mut whole = Vec::new();
         let mut heads = Vec::new();
 
-        for (expiry, size) in entries {
-            let Ok(key) = Key::from_row(row_expiring(expiry)) else { continue };
-            if !size.is_empty() && !self.is_agreed(&key, expiry) {
+        for (entry, noted_size) in entries {
+            let Ok(key) = Key::from_row(row_expiring(entry)) else { continue };
+
+            let is_only_counted = !noted_size.is_empty() && !self.is_expiry_agreed(&key, entry);
+            if is_only_counted {
                 continue;
             }
 
@@ -130,68 +164,93 @@ impl StoreCore {
         prefetch(&*self.engine, heads.iter().map(Key::row), RowPart::Head);
     }
 
-    /// Returns the size of the row if it is a document, which stays.
-    fn drop_values(self: &Arc<Self>, key: &Key, expiry: &Bytes, until_us: u64) -> Result<Option<u64>, StoreError> {
+    /// Drops the values of a key that had expired at `until_us`. `entry` is the key's entry in the expiry index. If the
+    /// row is a document that stays unlisted, returns its size.
+    fn drop_values(self: &Arc<Self>, key: &Key, entry: &Bytes, until_us: u64) -> Result<Option<u64>, StoreError> {
         let access = self.access(key, Epoch::ANY, IoMode::Blocking)?;
         let generation = access.session.generation;
 
         let state = self.stored_state_for(&access, key, OldValues::ExpiredAt(until_us), IoMode::Blocking)?;
-        let (replaced, bytes, mut object) = match state {
+        let (replaced, row_bytes, mut object) = match state {
             StoredState::Found { envelope, object, .. } => (digest_of(&envelope), envelope.len() as u64, object),
             StoredState::Head(head) => (ReplacedRow::Digest(head.digest), head.bytes as u64, head.object),
             // The entry of a row that is gone or unreadable has no other use.
             StoredState::Nothing | StoredState::Unreadable => {
-                return self.remove_entry(expiry, generation).map(|()| None);
+                self.remove_entry(entry, generation)?;
+                return Ok(None);
             }
         };
 
-        let before = IndexEntries::of(&object);
+        let entries_before = IndexEntries::of(&object);
         let has_dropped = object.drop_expired(until_us);
 
-        // If this pass is behind, the replicas have agreed on the row's end already. Reaping it now saves a second read and write, so
-        // the pass catches up with clients that write at full speed.
-        let is_over = object.is_dead(until_us) && !access.gate.has_ended(&object);
-        if is_over && self.may_reap(&access, key, &object) && !self.keeps_settled_row(key, &object) {
+        // If this pass is behind, the replicas have already agreed that the row can go. Reaping it now saves a second
+        // read and write, so the pass catches up with clients that write at full speed.
+        let is_dead_in_generation = object.is_dead(until_us) && !access.gate.has_ended(&object);
+        if is_dead_in_generation && self.may_reap(&access, key, &object) && !self.keeps_settled_row(key, &object) {
             reached("rows reaped at their expiry");
-            return self.remove_reaped(access, key, (replaced, before), &object).map(|()| None);
+            self.remove_reaped(access, key, OldRow { replaced, entries: entries_before }, &object)?;
+            return Ok(None);
         }
 
         if object.is_document() && object.is_dead(until_us) {
-            // It is reaped or shrunk, once no replica can have a later TTL for it.
+            // The reaping pass removes or shrinks the document, once no replica can have a later TTL for it.
             self.add_dead_row(&Bytes::copy_from_slice(key.row()));
-            // An earlier release would not give a renewed document its name again.
-            if self.features.has_exact_writes() && object.expiries_us().eq(time_of_expiry(expiry)) {
-                return self.unlist(&access, (key, &object), expiry, bytes).map(|()| Some(bytes));
+
+            // An earlier release would not give a renewed document its name again, hence the check of the feature.
+            let is_only_expiry_time = object.expiries_us().eq(time_of_expiry(entry));
+            if self.features.has_exact_writes() && is_only_expiry_time {
+                self.unlist(&access, key, &object, entry, row_bytes)?;
+                return Ok(Some(row_bytes));
             }
         }
+
         if !has_dropped {
-            return self.remove_entry(expiry, generation).map(|()| None);
+            self.remove_entry(entry, generation)?;
+            return Ok(None);
         }
-        let index = IndexChange { before: Some(before), after: IndexEntries::of(&object) };
-        let (object, hints) = (object.encode(), SmallVec::new());
-        let row = QueuedRow { replaced, object, durability: Durability::Interval, hints, index, cause: Cause::Upkeep };
-        self.commit(access, key, row, Box::new(|_| ())).map(|()| None)
+
+        let index = IndexChange { before: Some(entries_before), after: IndexEntries::of(&object) };
+        let row = QueuedRow {
+            replaced,
+            object: object.encode(),
+            durability: Durability::Interval,
+            hints: SmallVec::new(),
+            index,
+            cause: Cause::Upkeep,
+        };
+        self.commit(access, key, row, Box::new(|_| ()))?;
+        Ok(None)
     }
 
-    /// Removes the name of an expired document and its entries in indexes, and notes its size.
+    /// Removes an expired document's name and its entries in secondary indexes, and notes its size in `expiry_entry`.
     fn unlist(
         self: &Arc<Self>,
         access: &KeyAccess<'_>,
-        (key, document): (&Key, &Object),
-        expiry: &[u8],
-        bytes: u64,
+        key: &Key,
+        document: &Object,
+        expiry_entry: &[u8],
+        row_bytes: u64,
     ) -> Result<(), StoreError> {
-        let size = Some(Bytes::copy_from_slice(&bytes.to_le_bytes()));
-        if self.engine.get(Keyspace::Meta, expiry)? == size {
+        let size = Some(Bytes::copy_from_slice(&row_bytes.to_le_bytes()));
+        let is_unlisted = self.engine.get(Keyspace::Meta, expiry_entry)? == size;
+        if is_unlisted {
             return Ok(());
         }
-        let mut entries = Batch::from([
+
+        let mut writes = Batch::from([
             Write { keyspace: Keyspace::Names, key: Bytes::copy_from_slice(&name_row(key.row())), value: None },
-            Write { keyspace: Keyspace::Meta, key: Bytes::copy_from_slice(expiry), value: size },
+            Write { keyspace: Keyspace::Meta, key: Bytes::copy_from_slice(expiry_entry), value: size },
         ]);
-        if let Some(indexing) = access.indexing.as_ref().filter(|_| self.indexes.are_lean()) {
-            entries.extend(indexing.between(key, [Some(document), None], true));
+
+        // An earlier release would not give a renewed document its index entries again. They stay until the cluster
+        // version rules that release out.
+        if let Some(indexing) = &access.indexing
+            && self.indexes.are_lean()
+        {
+            writes.extend(indexing.between(key, [Some(document), None], true));
         }
-        self.write_entries(entries, access.session.generation, Durability::Interval)
+
+        self.write_entries(writes, access.session.generation, Durability::Interval)
     }
 }

@@ -1,9 +1,15 @@
-//! Removes the rows of deleted and expired objects, once every replica has seen all that they have
-//! ([`StableContext`](crate::store::StableContext), S7). No replica waits for another: one that still offers the row, or what it
-//! had replaced, is refused. In a bucket that keeps its changes the row stays for that long, and a document shrinks to a tombstone.
+//! A background pass that reaps *dead* rows: those whose versions are all deleted or have expired.
 //!
-//! An index in [`Keyspace::Meta`] names the dead rows. A pass looks through those of one partition whenever the
-//! partition's stable context has grown.
+//! A dead row may go once the partition's [`StableContext`](crate::store::StableContext) shows that every replica has
+//! seen all its versions (S7). No replica then waits for another. If a slower replica still offers the row, or a value
+//! that the row had replaced, the stable context shows that this version is obsolete, and it is refused.
+//!
+//! In a bucket with a change feed, a dead row stays for as long as the feed retains its last change. Meanwhile an
+//! expired document shrinks to a tombstone.
+//!
+//! An index in [`Keyspace::Meta`] has an entry for each dead row. A pass goes through the entries of one partition
+//! whenever the partition's stable context has grown. An entry is empty, unless its row stays for a change feed: then
+//! it holds the time of the row's last change.
 
 use std::sync::Arc;
 
@@ -28,6 +34,17 @@ use crate::store::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
 use crate::store::{RowPart, StoreCore, StoreError};
 use crate::versions::Object;
 
+/// A row key that sorts after every token, because a token has eight bytes.
+pub(in crate::store) const AFTER_ALL_TOKENS: [u8; 9] = [u8::MAX; 9];
+
+/// What has to be known about a row in order to replace or remove it.
+pub(super) struct OldRow {
+    /// What the row contributes to its Merkle tree.
+    pub(super) replaced: ReplacedRow,
+    /// Its name, expiry times and other index entries.
+    pub(super) entries: IndexEntries,
+}
+
 /// Goes through the dead rows of one partition.
 pub(in crate::store) struct Reaping;
 
@@ -41,24 +58,27 @@ impl Job for Reaping {
 
     fn page(&mut self, store: &Arc<StoreCore>, partition: &PartitionId, cursor: &mut Cursor) -> Result<(), StoreError> {
         store.check_space(AllowedWrites::Deletes)?;
-        let (first, last) = store.serving()?.trees.partitions().tokens(*partition);
-        let (from, to) = bounds(first, last, None);
-        // All tokens are followed by the end of the index.
-        let to = dead_row(to.as_deref().unwrap_or(&[u8::MAX; 9]));
-        let dead = cursor.read(store, Keyspace::Meta, &dead_row(&from), Some(&to))?;
+
+        let (first_token, last_token) = store.serving()?.trees.partitions().tokens(*partition);
+        let (from, to) = bounds(first_token, last_token, None);
+        let to = dead_row(to.as_deref().unwrap_or(&AFTER_ALL_TOKENS));
+        let entries = cursor.read(store, Keyspace::Meta, &dead_row(&from), Some(&to))?;
         let agreed_us = store.serving()?.stable.get(*partition).expired_us;
-        let is_kept = |key: &Key, time: &Bytes| {
-            time.first_chunk()
-                .is_some_and(|time| store.buckets.keeps_dead_row(key, u64::from_le_bytes(*time), agreed_us))
-        };
 
         let mut due = Vec::new();
-        for (entry, time) in &dead {
-            match Key::from_row(row_of_dead(entry)) {
-                Ok(key) if is_kept(&key, time) => {}
-                Ok(key) => due.push((key, entry)),
-                Err(_) => store.remove_entry(entry, cursor.generation)?,
+        for (entry, noted_time) in &entries {
+            let Ok(key) = Key::from_row(row_of_dead(entry)) else {
+                store.remove_entry(entry, cursor.generation)?;
+                continue;
+            };
+
+            // The entry shows that the change feed still needs the row, so the row is not even read.
+            if let Some(changed_us) = noted_time.first_chunk()
+                && store.buckets.keeps_dead_row(&key, u64::from_le_bytes(*changed_us), agreed_us)
+            {
+                continue;
             }
+            due.push((key, entry));
         }
 
         prefetch(&*store.engine, due.iter().map(|(key, _)| key.row()), RowPart::Whole);
@@ -77,12 +97,15 @@ impl Job for Reaping {
 }
 
 impl StoreCore {
+    /// Removes the row of a key if nothing needs it any more. `entry` is the key's entry in the index of dead rows.
     fn reap(self: &Arc<Self>, key: &Key, entry: &Bytes) -> Result<(), StoreError> {
         let (access, state) = self.admit(key, Writer::Background, None, Epoch::ANY, IoMode::Blocking)?;
         let StoredState::Found { envelope, mut object, .. } = state else {
             return self.remove_entry(entry, access.session.generation);
         };
-        if object.is_in_use() && !object.is_dead(self.clock.now_us()) {
+
+        let is_alive = object.is_in_use() && !object.is_dead(self.clock.now_us());
+        if is_alive {
             return self.list_again(&access, key, &object);
         }
         if !self.may_reap(&access, key, &object) {
@@ -90,47 +113,52 @@ impl StoreCore {
         }
 
         let stable = self.serving()?.stable.of(key);
-        let (replaced, before) = (digest_of(&envelope), IndexEntries::of(&object));
-        let changed_us = last_change_us(&object);
-        let Some(changed_us) = changed_us.filter(|time| self.buckets.keeps_dead_row(key, *time, stable.expired_us))
-        else {
-            return self.remove_reaped(access, key, (replaced, before), &object);
+        let old_row = OldRow { replaced: digest_of(&envelope), entries: IndexEntries::of(&object) };
+
+        // The row goes now, unless the bucket's change feed still retains its last change.
+        let changed_us = match last_change_us(&object) {
+            Some(changed_us) if self.buckets.keeps_dead_row(key, changed_us, stable.expired_us) => changed_us,
+            _ => return self.remove_reaped(access, key, old_row, &object),
         };
-        // The kept changes get the expiry from the document's entry in the index of expiry times, which goes with its fields.
+
+        // The change feed learns of an expiry from the document's entry in the expiry index. Shrinking the document
+        // removes that entry, so it has to wait until the feed has read it.
         if object.expiries_us().any(|time| time >= self.buckets.unnoted_expiries_us()) {
             return Ok(());
         }
         if stable.shrink(&mut object) {
             reached("documents shrunk");
-            return self.replace_dead(access, key, (replaced, before), Some(&object));
+            return self.replace_dead(access, key, old_row, Some(&object));
         }
+
         // With the time in the index, later passes need not read the row.
         let value = Some(Bytes::copy_from_slice(&changed_us.to_le_bytes()));
         let entry = Write { keyspace: Keyspace::Meta, key: Bytes::copy_from_slice(entry), value };
         self.write_entries(SmallVec::from([entry]), access.session.generation, Durability::Interval)
     }
 
-    /// Whether nothing needs the row any more, except perhaps the kept changes.
+    /// Whether nothing needs the row any more, except perhaps the change feed.
     pub(super) fn may_reap(&self, access: &KeyAccess<'_>, key: &Key, object: &Object) -> bool {
-        // A snapshot may have a value of this key, and a backup finds that through this row.
+        // A snapshot may have a value of this register, and a backup finds the key only through this row.
         if object.register().is_some() && self.registers.has_snapshots() {
             return false;
         }
 
-        // A conversion has yet to copy the receipts, and no client can retry meanwhile.
+        // A conversion of the bucket has yet to copy the row's receipts, and no client can retry meanwhile.
         if matches!(access.gate.rule.conversion, Some(ConversionStep::Draining | ConversionStep::Copying)) {
             return false;
         }
 
-        let is_settled = self.serving.get().is_some_and(|serving| serving.stable.of(key).can_reap(object));
-        is_settled && !object.awaits_retry(self.clock.now_us())
+        let is_dead_everywhere = self.serving.get().is_some_and(|serving| serving.stable.of(key).can_reap(object));
+        is_dead_everywhere && !object.awaits_retry(self.clock.now_us())
     }
 
+    /// Removes a row that [may be reaped](Self::may_reap), after noting how recent its receipts are.
     pub(super) fn remove_reaped(
         self: &Arc<Self>,
         access: KeyAccess<'_>,
         key: &Key,
-        old_row: (ReplacedRow, IndexEntries),
+        old_row: OldRow,
         object: &Object,
     ) -> Result<(), StoreError> {
         self.note_removal(&access, key, object, Removal::Reaped)?;
@@ -139,42 +167,58 @@ impl StoreCore {
         Ok(())
     }
 
-    /// Writes all entries of a living object anew, because wrong clocks may have cost a document its name.
+    /// Writes all index entries of a live object again. With wrong clocks, the expiry pass may have taken a document
+    /// for expired, and removed its name and its entries in secondary indexes.
     fn list_again(self: &Arc<Self>, access: &KeyAccess<'_>, key: &Key, object: &Object) -> Result<(), StoreError> {
-        let of_fields = access.indexing.as_ref().map(|indexing| indexing.between(key, [None, Some(object)], false));
-        let (index, mut entries) =
-            (IndexChange { before: None, after: IndexEntries::of(object) }, of_fields.unwrap_or_default());
-        index.write(&Bytes::copy_from_slice(key.row()), &mut entries);
-        self.write_entries(entries, access.session.generation, Durability::Interval)
+        let mut writes = match &access.indexing {
+            Some(indexing) => indexing.between(key, [None, Some(object)], false),
+            None => SmallVec::new(),
+        };
+
+        let index = IndexChange { before: None, after: IndexEntries::of(object) };
+        index.write(&Bytes::copy_from_slice(key.row()), &mut writes);
+
+        self.write_entries(writes, access.session.generation, Durability::Interval)
     }
 
-    /// Replaces a row by a tombstone, or removes it.
+    /// Replaces a row by a tombstone, or removes it if `tombstone` is `None`.
     fn replace_dead(
         self: &Arc<Self>,
         access: KeyAccess<'_>,
         key: &Key,
-        (replaced, before): (ReplacedRow, IndexEntries),
+        old_row: OldRow,
         tombstone: Option<&Object>,
     ) -> Result<(), StoreError> {
-        let index = IndexChange { before: Some(before), after: tombstone.map(IndexEntries::of).unwrap_or_default() };
-        let (object, hints) = (tombstone.map(Object::encode).unwrap_or_default(), SmallVec::new());
-        let row = QueuedRow { replaced, object, durability: Durability::Interval, hints, index, cause: Cause::Upkeep };
+        let (entries, envelope) = match tombstone {
+            Some(tombstone) => (IndexEntries::of(tombstone), tombstone.encode()),
+            // An empty envelope removes the row.
+            None => (IndexEntries::default(), Bytes::new()),
+        };
+
+        let row = QueuedRow {
+            replaced: old_row.replaced,
+            object: envelope,
+            durability: Durability::Interval,
+            hints: SmallVec::new(),
+            index: IndexChange { before: Some(old_row.entries), after: entries },
+            cause: Cause::Upkeep,
+        };
         self.commit(access, key, row, Box::new(|_| ()))
     }
 
-    /// Adds an entry of the index that is missing, because it was lost or is older than the index. One for a row that is
-    /// alive by now does no harm.
+    /// Adds a row to the index of dead rows, unless it is there. An entry can be missing because it was lost, or
+    /// because the row is older than the index. An entry for a row that is alive by now does no harm.
     pub(in crate::store) fn add_dead_row(&self, row: &Bytes) {
         self.add_entry(dead_row(row));
     }
 
     /// Adds an empty row to [`Keyspace::Meta`], unless it is there.
     pub(in crate::store) fn add_entry(&self, entry: Bytes) {
-        if let Ok(None) = self.engine.get(Keyspace::Meta, &entry) {
-            let row = Write { keyspace: Keyspace::Meta, key: entry, value: Some(Bytes::new()) };
-            // If this fails, the next scan adds it.
-            let done = Box::new(|_| ());
-            let _ = self.engine.submit(self.engine.generation(), SmallVec::from([row]), Durability::Interval, done);
-        }
+        let Ok(None) = self.engine.get(Keyspace::Meta, &entry) else { return };
+
+        // If the write fails, the next scan adds the entry.
+        let row = Write { keyspace: Keyspace::Meta, key: entry, value: Some(Bytes::new()) };
+        let done = Box::new(|_| ());
+        let _ = self.engine.submit(self.engine.generation(), SmallVec::from([row]), Durability::Interval, done);
     }
 }

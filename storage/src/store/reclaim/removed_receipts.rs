@@ -1,9 +1,15 @@
-//! What the store still knows of the [receipts](crate::versions::receipts) of clients that have gone with their rows.
+//! Remembers how recent the [receipts](crate::versions::receipts) of removed rows were. A row recognises a retry by its
+//! receipts, so without the row this could happen:
 //!
-//! A key without a row may never have been written. Or it was written, deleted and removed, and a retry of that write would
-//! bring the value back. So the store notes how recent the removed receipts were, and only older requests are refused (V12).
+//! 1. Ann PUTs a value, and her response is lost.
+//! 2. Bob deletes the key, and the row is reaped together with Ann's receipt.
+//! 3. Ann retries. The key looks as if it had never been written, so the deleted value comes back.
 //!
-//! The times are kept for groups of keys, in memory. The disk has only the latest ones, which count for all keys after a restart.
+//! So before a row is removed, the store notes the time of its latest receipt from a client. A retry of a request from
+//! before that time is refused, and later requests are carried out (V12).
+//!
+//! In memory, the keys are hashed into groups, with one time for each group. The disk has only the latest time for each
+//! kind of [`Removal`], and after a restart that time counts for all keys.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -23,38 +29,44 @@ use crate::versions::{Metadata, Object, Receipt};
 const ROW: &[u8] = b"store/removed-receipts";
 /// The number of groups. A key shares its time with the others in its group.
 const GROUPS: u64 = 1 << 16;
-/// The most requests of ended generations that are recognised without an `Idempotency-Age`.
+/// The maximum number of requests of ended generations that are remembered one by one. Their retries are recognised
+/// even without an `Idempotency-Age`.
 const ENDED_REQUESTS_MAX: usize = 1 << 20;
 
-/// Why a row goes.
+/// Why a row is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::store) enum Removal {
     /// It is dead, and the [windows](Receipt::window_us) of its receipts are over.
     Reaped,
-    /// Its generation has ended, however recent its receipts are.
+    /// Its bucket has begun a new generation. The row goes however recent its receipts are.
     Ended,
 }
 
 /// The times before which receipts are gone, in µs since 1970.
 #[derive(Debug, Default)]
-struct Times {
+struct RemovalTimes {
+    /// A time that counts for every key.
     of_all_us: u64,
     by_group: HashMap<u64, u64>,
+    /// The latest of all these times.
     latest_us: u64,
 }
 
-impl Times {
+impl RemovalTimes {
     fn of(&self, key: &Key) -> u64 {
-        self.by_group.get(&group_of(key)).map_or(self.of_all_us, |own_us| self.of_all_us.max(*own_us))
+        let group_us = self.by_group.get(&group_of(key)).copied().unwrap_or(0);
+        group_us.max(self.of_all_us)
     }
 
     fn raise(&mut self, key: &Key, until_us: u64) {
-        let own_us = self.by_group.entry(group_of(key)).or_default();
-        (*own_us, self.latest_us) = (until_us.max(*own_us), until_us.max(self.latest_us));
+        let group_us = self.by_group.entry(group_of(key)).or_default();
+        *group_us = until_us.max(*group_us);
+        self.latest_us = until_us.max(self.latest_us);
     }
 
     fn raise_all(&mut self, until_us: u64) {
-        (self.of_all_us, self.latest_us) = (until_us.max(self.of_all_us), until_us.max(self.latest_us));
+        self.of_all_us = until_us.max(self.of_all_us);
+        self.latest_us = until_us.max(self.latest_us);
     }
 }
 
@@ -63,14 +75,15 @@ fn group_of(key: &Key) -> u64 {
 }
 
 #[derive(Debug, Default)]
-struct State {
-    reaped: Times,
-    ended: Times,
+struct Removals {
+    reaped: RemovalTimes,
+    ended: RemovalTimes,
     /// The requests of ended generations, while their windows last.
     ended_requests: HashSet<EndedRequest>,
 }
 
-/// A request to a key, without its content: the same PUT has another content type in a bucket of documents.
+/// Identifies a request to a key. It leaves out the bits of the write id that depend on the content, because the same
+/// PUT has another content type once its bucket holds documents.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct EndedRequest {
     token: u64,
@@ -83,25 +96,25 @@ impl EndedRequest {
     }
 }
 
-/// See the [module](self).
+/// What the store remembers of the receipts of removed rows. The [module](self) explains why.
 #[derive(Debug, Default)]
 pub(in crate::store) struct RemovedReceipts {
-    state: Mutex<State>,
+    state: Mutex<Removals>,
     /// Whether there are ended requests. Without any, a write takes no lock.
     has_ended_requests: AtomicBool,
-    /// Whether the times go to disk. Until then, an earlier release may open the directory, and reap without noting it.
+    /// Whether the times are written to disk. Before cluster version 9 they are not, because an earlier release could
+    /// open the directory and reap rows without updating them.
     is_durable: AtomicBool,
 }
 
 impl RemovedReceipts {
     /// Loads the times. Returns whether the disk has them.
     pub(in crate::store) fn load(&self, engine: &dyn Engine, now_us: u64) -> bool {
-        let row = engine.get(Keyspace::Meta, ROW).ok().flatten();
-        let Some((reaped_us, ended_us)) = row.and_then(|row| postcard::from_bytes::<(u64, u64)>(&row).ok()) else {
-            return false;
-        };
+        let Ok(Some(row)) = engine.get(Keyspace::Meta, ROW) else { return false };
+        let Ok((reaped_us, ended_us)) = postcard::from_bytes::<(u64, u64)>(&row) else { return false };
+
+        // The times are limited to the present, because a time from a wrong clock must not count for ever.
         let state = &mut *self.state.lock();
-        // A time from a wrong clock must not count for ever.
         state.reaped.raise_all(reaped_us.min(now_us));
         state.ended.raise_all(ended_us.min(now_us));
         true
@@ -112,7 +125,8 @@ impl RemovedReceipts {
         self.is_durable.store(true, Ordering::Relaxed);
     }
 
-    /// Notes that the row of any key may have been reaped by now without this store's knowledge, such as by its former replicas.
+    /// Notes that any row may have been reaped by now without this store's knowledge, for example by the former
+    /// replicas of a partition that has moved here.
     pub(in crate::store) fn note_unknown(&self, now_us: u64) {
         self.state.lock().reaped.raise_all(now_us);
     }
@@ -131,44 +145,59 @@ impl RemovedReceipts {
         if !self.has_ended_requests.load(Ordering::Acquire) {
             return false;
         }
+
+        // Once the retry window of the latest request has passed, all requests are forgotten together.
         let state = &mut *self.state.lock();
-        if state.ended.latest_us.saturating_add(Receipt::CLIENT_WINDOW_US) < now_us() {
+        let last_window_end_us = state.ended.latest_us.saturating_add(Receipt::CLIENT_WINDOW_US);
+        if last_window_end_us < now_us() {
             state.ended_requests = HashSet::new();
             self.has_ended_requests.store(false, Ordering::Release);
         }
+
         state.ended_requests.contains(&EndedRequest::new(key, id))
     }
 
-    /// Lets `queue` write the times. The lock is held meanwhile, so that the disk gets them in their order.
+    /// Calls `queue` with the write that saves the latest times, or with `None` if they are not to be saved yet. The
+    /// lock is held meanwhile, so that earlier times cannot overwrite later ones on disk.
     pub(in crate::store) fn save<T>(&self, queue: impl FnOnce(Option<Write>) -> T) -> T {
         let state = self.state.lock();
         let times = postcard::to_vec(&(state.reaped.latest_us, state.ended.latest_us));
         let value = Some(times.expect("numbers have an encoding").into());
         let row = Write { keyspace: Keyspace::Meta, key: Bytes::from_static(ROW), value };
-        queue(self.is_durable.load(Ordering::Relaxed).then_some(row))
+
+        if self.is_durable.load(Ordering::Relaxed) { queue(Some(row)) } else { queue(None) }
     }
 
-    /// Returns whether the row has had receipts of clients.
+    /// Notes the receipts of an object in memory. Returns false if it has never had a receipt from a client.
     fn note(&self, key: &Key, object: &Object, removal: Removal, now_us: u64) -> bool {
         let receipts = object.receipts();
         let Some(latest_us) = receipts.latest_of_clients_us() else { return false };
+
         let state = &mut *self.state.lock();
-        if removal == Removal::Reaped {
-            state.reaped.raise(key, latest_us.saturating_add(1));
-            return true;
+        match removal {
+            Removal::Reaped => state.reaped.raise(key, latest_us.saturating_add(1)),
+            Removal::Ended => {
+                state.ended.raise(key, latest_us.min(now_us) + 1);
+
+                // Clients may still retry these requests, so each is remembered.
+                let retriable = receipts.iter().filter(|receipt| may_be_retried(receipt, now_us));
+                let room = ENDED_REQUESTS_MAX - state.ended_requests.len();
+                state.ended_requests.extend(retriable.take(room).map(|receipt| EndedRequest::new(key, receipt.id)));
+                self.has_ended_requests.store(!state.ended_requests.is_empty(), Ordering::Release);
+            }
         }
-        state.ended.raise(key, latest_us.min(now_us) + 1);
-        let is_open = |it: &&Receipt| it.at_us.saturating_add(Receipt::CLIENT_WINDOW_US) >= now_us;
-        let open = receipts.iter().filter(|it| Metadata::is_chosen_by_client(it.id)).filter(is_open);
-        let room = ENDED_REQUESTS_MAX - state.ended_requests.len();
-        state.ended_requests.extend(open.take(room).map(|receipt| EndedRequest::new(key, receipt.id)));
-        self.has_ended_requests.store(!state.ended_requests.is_empty(), Ordering::Release);
         true
     }
 }
 
+/// Whether the receipt is of a client's request whose retry window is still open.
+fn may_be_retried(receipt: &Receipt, now_us: u64) -> bool {
+    Metadata::is_chosen_by_client(receipt.id) && receipt.at_us.saturating_add(Receipt::CLIENT_WINDOW_US) >= now_us
+}
+
 impl StoreCore {
-    /// Notes the receipts of a row before its removal is queued. If this write fails, the removal fails too (E6).
+    /// Notes the receipts of a row. Call it before the row's removal is queued: if this write fails, the engine fails
+    /// the writes that were queued after it, and so the row stays (E6).
     pub(in crate::store) fn note_removal(
         self: &Arc<Self>,
         access: &KeyAccess<'_>,
@@ -176,10 +205,14 @@ impl StoreCore {
         object: &Object,
         removal: Removal,
     ) -> Result<(), StoreError> {
-        if !self.writes.removed_receipts.note(key, object, removal, self.clock.now_us()) {
+        let has_client_receipts = self.writes.removed_receipts.note(key, object, removal, self.clock.now_us());
+        if !has_client_receipts {
             return Ok(());
         }
-        let queue = |row| self.write_entries(SmallVec::from([row]), access.session.generation, Durability::Interval);
-        self.writes.removed_receipts.save(|row| row.map_or(Ok(()), queue))
+
+        self.writes.removed_receipts.save(|row| match row {
+            Some(row) => self.write_entries(SmallVec::from([row]), access.session.generation, Durability::Interval),
+            None => Ok(()),
+        })
     }
 }

@@ -1,5 +1,9 @@
-//! Removes the rows of a bucket's ended generations, once after each change of its mode. The index of names leads to the
-//! rows with a value. [`reap`](super::reap) meets the others.
+//! A background pass that removes the rows of a bucket's ended generations, once after each change of the bucket's
+//! mode.
+//!
+//! Any write first removes its key's row if that is of an ended generation ([`StoreCore::admit`]). The sweep does just
+//! this step for every key in the names index, which lists the keys with a value. Rows without a value have no name,
+//! and are left to the [`reap`](super::reap) pass.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +20,8 @@ use crate::store::rows::pass::{Cursor, Job};
 use crate::store::rows::prefetch::prefetch;
 use crate::store::{IoMode, RowPart, StoreCore, StoreError};
 
-/// The beginning of the rows in [`Keyspace::Meta`] with the generation for which a bucket was swept. Its name follows.
+/// The prefix of the rows in [`Keyspace::Meta`] that record finished sweeps. The bucket's name follows. The value is
+/// the generation that the bucket had when it was swept.
 const SWEPT: &[u8] = b"swept/";
 
 /// Goes through the names of one bucket. Clones share the buckets that may have rows of ended generations.
@@ -25,50 +30,69 @@ pub(in crate::store) struct Sweep {
     due: Arc<Mutex<BTreeSet<String>>>,
 }
 
+/// The subject of one pass.
+pub(in crate::store) struct SweptBucket {
+    bucket: String,
+    /// The bucket's present generation, encoded as the value of its [`SWEPT`] row.
+    generation: Bytes,
+}
+
 impl Sweep {
+    /// Asks for a sweep of the bucket. It is skipped if the bucket was already swept in its present generation.
     pub(in crate::store) fn request(&self, bucket: &str) {
         self.due.lock().insert(bucket.into());
     }
 }
 
 impl Job for Sweep {
-    /// A bucket, and the value of its row in [`SWEPT`] after the pass.
-    type Subject = (String, Bytes);
+    type Subject = SweptBucket;
     const PAUSE_SECONDS_MAX: u64 = 1;
     // A write that is still queued may be of the ended generation.
     const AWAITS_EARLIER_WRITES: bool = true;
 
-    fn take_due(&mut self, store: &StoreCore) -> Option<Self::Subject> {
+    fn take_due(&mut self, store: &StoreCore) -> Option<SweptBucket> {
         loop {
             let bucket = self.due.lock().pop_first()?;
-            let mark = Bytes::copy_from_slice(&store.buckets.gate(&bucket).generation().0.to_le_bytes());
-            if store.engine.get(Keyspace::Meta, &swept_row(&bucket)).ok().flatten().as_ref() != Some(&mark) {
-                return Some((bucket, mark));
+            let present = store.buckets.gate(&bucket).generation();
+            let generation = Bytes::copy_from_slice(&present.0.to_le_bytes());
+
+            let last_swept = store.engine.get(Keyspace::Meta, &swept_row(&bucket)).ok().flatten();
+            if last_swept.as_ref() != Some(&generation) {
+                return Some(SweptBucket { bucket, generation });
             }
         }
     }
 
-    fn page(&mut self, store: &Arc<StoreCore>, subject: &Self::Subject, cursor: &mut Cursor) -> Result<(), StoreError> {
-        let (serving, (bucket, mark)) = (store.serving()?, subject);
-        let [from, to] = [0, 1].map(|end| [bucket.as_bytes(), &[end]].concat());
+    fn page(&mut self, store: &Arc<StoreCore>, subject: &SweptBucket, cursor: &mut Cursor) -> Result<(), StoreError> {
+        let serving = store.serving()?;
+        let SweptBucket { bucket, generation } = subject;
+
+        // A name consists of the bucket, a zero byte and the key.
+        let from = [bucket.as_bytes(), &[0]].concat();
+        let to = [bucket.as_bytes(), &[1]].concat();
         let names = cursor.read(store, Keyspace::Names, &from, Some(&to))?;
         let key_of = |name: &[u8]| Key::new(bucket, std::str::from_utf8(&name[from.len()..]).ok()?).ok();
         let keys: Vec<Key> = names.iter().filter_map(|(name, _)| key_of(name)).collect();
 
         prefetch(&*store.engine, keys.iter().map(Key::row), RowPart::Whole);
         for key in &keys {
+            // This removes the row if its generation has ended.
             store.admit(key, Writer::Background, None, Epoch::ANY, IoMode::Blocking)?;
         }
 
+        // An empty page ends the sweep. The reaping pass then looks for rows without a value in all partitions.
         if names.is_empty() {
-            (0..serving.trees.partitions().get()).for_each(|partition| serving.stable.set_due(PartitionId(partition)));
-            let mark = Write { keyspace: Keyspace::Meta, key: swept_row(bucket), value: Some(mark.clone()) };
-            store.write_entries(SmallVec::from([mark]), cursor.generation, Durability::Fsync)?;
+            for partition in 0..serving.trees.partitions().get() {
+                serving.stable.set_due(PartitionId(partition));
+            }
+
+            let swept = Write { keyspace: Keyspace::Meta, key: swept_row(bucket), value: Some(generation.clone()) };
+            store.write_entries(SmallVec::from([swept]), cursor.generation, Durability::Fsync)?;
         }
         Ok(())
     }
 
-    fn postpone(&mut self, _: &StoreCore, (bucket, _): Self::Subject, error: &StoreError) {
+    fn postpone(&mut self, _: &StoreCore, SweptBucket { bucket, .. }: SweptBucket, error: &StoreError) {
         tracing::debug!(%error, bucket, "the rows of ended generations are removed later");
         self.request(&bucket);
     }
