@@ -1,4 +1,12 @@
-//! What follows a loss of data: finding it, distrusting the partitions that it concerns, and rebuilding.
+//! Recovery from a loss of data on this node. A replica that has lost writes must not answer "missing" as if it had
+//! never seen them, so recovery has three stages:
+//!
+//! 1. The loss is found: the engine reports damage ([`damage`]), a row cannot be decoded ([`troubled_keys`]), or a peer
+//!    remembers writes that this disk lacks ([`peer_disks`]).
+//! 2. The affected partitions become *untrusted* ([`read_eligibility`]): their reads do not count towards a quorum.
+//! 3. The node refills them from the other replicas, and then calls [`Recovery::trust`].
+//!
+//! What can be repaired from this disk alone is repaired in the background ([`rebuild`]).
 
 pub(super) mod backoff;
 pub(super) mod damage;
@@ -55,38 +63,50 @@ impl Recovery<'_> {
     }
 
     /// Trusts partitions again after a refill, when the data of every other replica has been merged here durably.
-    /// `status` is the worst sync status that any of them reported. If other replicas lack data too, reads count again
-    /// only after everything left on the disks has been read. Otherwise, or if more data was lost meanwhile, another
-    /// refill is needed.
+    /// `status` is the worst sync status that any of those replicas reported. A partition stays untrusted, and needs
+    /// another refill, if it has lost more data meanwhile or if some of its writes may still turn up.
     pub fn trust(&self, partitions: &[PartitionId], status: PartitionSyncStatus) -> Result<(), DirectoryError> {
-        let is_refilled = |&partition: &PartitionId| {
-            status == PartitionSyncStatus::Complete
-                || status.max(self.sync_status(partition)) == PartitionSyncStatus::Recovered
-        };
-        let refilled: Vec<_> = partitions.iter().copied().filter(is_refilled).collect();
+        let refilled: Vec<_> =
+            partitions.iter().copied().filter(|&partition| self.is_refilled(partition, status)).collect();
+
+        // If the sources lack data too, some writes may be lost on every replica, and the change feeds have to say so.
         if status != PartitionSyncStatus::Complete && !refilled.is_empty() {
             self.store.change_feed().note_gap_of_unknown_buckets();
         }
+
         self.core.recovery.eligibility.add(&refilled, |untrusted| self.core.save_untrusted(untrusted))?;
         Stability { core: self.core }.accept_copies(&refilled);
         Ok(())
     }
 
-    /// Trusts partitions for the buckets with up to this N, when the data of their other replicas has been merged here durably.
-    /// That has no effect where more data was lost meanwhile.
+    /// Whether a refill from sources with this status has brought all writes of the partition that still exist.
+    fn is_refilled(&self, partition: PartitionId, sources: PartitionSyncStatus) -> bool {
+        if sources == PartitionSyncStatus::Complete {
+            return true;
+        }
+
+        // Other replicas lack data too, so the last copy of a write may be in a quarantined engine, there or here. All
+        // such engines must have been read.
+        let worst = sources.max(self.sync_status(partition));
+        worst == PartitionSyncStatus::Recovered
+    }
+
+    /// Trusts partitions for the buckets with up to this N, when the data of those buckets' other replicas has been
+    /// merged here durably. This has no effect on a partition that has lost more data meanwhile.
     pub fn trust_partly(&self, partitions: &[PartitionId], n: ReplicationFactor) {
         self.core.recovery.eligibility.add_partly(partitions, n.get());
     }
 
-    /// The untrusted partitions whose reads count for small buckets, each with the greatest such N.
+    /// The untrusted partitions whose reads count for buckets with a low N, each with the greatest such N.
     pub fn partly_trusted(&self) -> BTreeMap<PartitionId, u8> {
         self.core.recovery.eligibility.partly()
     }
 
-    /// Distrusts partitions until they are refilled, durably, because they were copied without some of their sources. Waits for
-    /// the disk.
+    /// Distrusts partitions until they are refilled, durably, because they were copied without some of their sources.
+    /// Waits for the disk.
     pub fn distrust(&self, partitions: &[PartitionId]) -> Result<(), DirectoryError> {
-        self.core.serving.get().map_or(Ok(()), |serving| self.core.record_loss(serving, partitions))
+        let Some(serving) = self.core.serving.get() else { return Ok(()) };
+        self.core.record_loss(serving, partitions)
     }
 
     /// Reads and checks the next part of the files, about `bytes_max` bytes. Waits for the disk. [`tick`](Store::tick)

@@ -1,4 +1,5 @@
-//! Retries after a failure, with a pause that doubles.
+//! Schedules the retries of the store's background work, such as a scan that has failed. The pause begins at one second
+//! and doubles with each failure. All times are seconds of the store's clock.
 
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ impl RetrySchedule {
         self.longer_up_to(now, SECONDS_MAX)
     }
 
+    /// Like [`longer`](Self::longer), with another limit for the pause.
     pub(in crate::store) fn longer_up_to(self, now: u64, seconds_max: u64) -> Self {
         let backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(seconds_max));
         let pause = backoff.pause(self.failures);
@@ -27,6 +29,7 @@ impl RetrySchedule {
         Self { until: now + pause.as_secs(), failures: self.failures.saturating_add(1) }
     }
 
+    /// Whether the pause is over, so that the work may run again.
     pub(in crate::store) fn is_over(self, now: u64) -> bool {
         now >= self.until
     }

@@ -1,12 +1,17 @@
-//! Handles damage that the engine has found. The store first records what may be lost, then the engine drops what it
-//! cannot read.
+//! Handles the damage that the engine has found, such as a block with a bad checksum. The engine reports it as a range
+//! of rows in one keyspace. The store first records what may be lost, and then *gives up* the range, which lets the
+//! engine drop what it cannot read. The consequences depend on the keyspace:
 //!
-//! - `Objects`: this node's reads of the affected partitions do not count until they have been refilled.
-//! - `Names`: nothing is lost. `name_index.rs` writes the names again from the objects, then gives the damage up.
-//!   Damage of either kind can leave an index of fields incomplete, so it is given up only once those are marked for a new build.
+//! - `Objects`: this node's reads of the affected partitions do not count towards a quorum until they have been
+//!   refilled.
+//! - `Names`: nothing is lost. `name_index.rs` writes the names again from the objects, and then gives up the range.
 //! - `Hints`: a damaged hint can never be delivered. Anti-entropy brings its writes to the target.
-//! - `Meta`: the last reports about other nodes' disks, and the promises to leaders, are written again. If the last
-//!   barrier row is lost, the next start rebuilds its Merkle trees. The other records are not essential.
+//! - `Meta`: the last reports about other nodes' disks, and the promises to the leaders of registers, are written
+//!   again. If the row of the last sync barrier is lost, the next start rebuilds its Merkle trees. The other records
+//!   are not essential.
+//!
+//! Damage to objects or names can leave a secondary index incomplete. Such a range is given up only once the indexes
+//! are marked for a new build.
 
 use rondo_ring::{PartitionCount, PartitionId, Token};
 
@@ -14,79 +19,119 @@ use crate::engine::{Damage, Keyspace};
 use crate::store::{DirectoryError, ServingState, StoreCore};
 
 impl StoreCore {
-    /// Runs once a second, and before the first read after a start: a damaged commit log may have lost rows without a
-    /// trace.
+    /// Runs once a second. It also runs before the first read after a start, because a damaged commit log may have lost
+    /// rows, and a read of them would not fail.
     pub(in crate::store) fn handle_damage(&self, serving: &ServingState) -> Result<(), DirectoryError> {
-        let found = self.engine.damage();
-        let objects = found.iter().filter(|damage| damage.keyspace == Keyspace::Objects);
-        let mut lost: Vec<_> = objects.flat_map(|damage| partitions_of(damage, serving.trees.partitions())).collect();
-        lost.sort_unstable();
-        lost.dedup();
+        let damaged_ranges = self.engine.damage();
+
+        let lost = partitions_with_damaged_objects(&damaged_ranges, serving.trees.partitions());
         if !lost.is_empty() {
-            tracing::error!(
-                partitions = lost.len(),
-                "objects are damaged: the other replicas will refill their partitions"
-            );
-            self.record_loss(serving, &lost)?;
-            // Waits for writes that build on an old row or use the previous instance.
-            self.writes.stripes.pass();
-            lost.iter().for_each(|&partition| serving.trees.forget(partition));
-            self.lifecycle.iter().try_for_each(|lifecycle| lifecycle.flushed_trees.discard())?;
+            self.record_damaged_objects(serving, &lost)?;
         }
-        for damage in found.iter().filter(|it| it.keyspace != Keyspace::Names && self.indexes.can_lose(it)) {
-            self.counters.note_damage();
-            match damage.keyspace {
-                Keyspace::Hints => {
-                    // The damaged hints may contain writes that this node coordinated as a fallback. Its next dot must
-                    // not cover them.
-                    self.writes.stripes.forget_hints(self.dots.last_counter());
-                    self.hints.lose();
-                }
-                Keyspace::Meta => {
-                    self.recovery.peer_disks.save_again();
-                    if let Err(error) = serving.rounds.write_all_promises(&*self.engine) {
-                        // The damage stays noted, and is handled again.
-                        tracing::warn!(%error, "promises to leaders could not be written again");
-                        continue;
-                    }
-                }
-                Keyspace::Objects | Keyspace::Names => {}
+
+        for damage in &damaged_ranges {
+            if damage.keyspace != Keyspace::Names && self.indexes.can_lose(damage) {
+                self.give_up_range(serving, damage);
             }
-            self.engine.give_up(damage);
         }
+
         if !lost.is_empty() {
             self.writes.value_cache.clear();
         }
         Ok(())
     }
 
-    /// Records that rows of these partitions are lost. Their reads do not count, durably, and no later dot covers the
-    /// lost writes.
+    /// Distrusts partitions with damaged objects, and discards their Merkle trees, which still count the lost rows.
+    fn record_damaged_objects(&self, serving: &ServingState, lost: &[PartitionId]) -> Result<(), DirectoryError> {
+        tracing::error!(
+            partitions = lost.len(),
+            "objects are damaged: the other replicas will refill their partitions"
+        );
+        self.record_loss(serving, lost)?;
+
+        // Waits for writes that build on an old row or use the previous instance.
+        self.writes.stripes.pass();
+
+        for &partition in lost {
+            serving.trees.forget(partition);
+        }
+        if let Some(lifecycle) = &self.lifecycle {
+            lifecycle.flushed_trees.discard()?;
+        }
+        Ok(())
+    }
+
+    /// Makes up for the loss of a range, and lets the engine drop it.
+    fn give_up_range(&self, serving: &ServingState, damage: &Damage) {
+        self.counters.note_damage();
+
+        match damage.keyspace {
+            Keyspace::Hints => {
+                // The damaged hints may contain writes that this node coordinated as a fallback. Its next dot must
+                // not cover them.
+                self.writes.stripes.forget_hints(self.dots.last_counter());
+                self.hints.lose();
+            }
+            Keyspace::Meta => {
+                self.recovery.peer_disks.save_again();
+                if let Err(error) = serving.rounds.write_all_promises(&*self.engine) {
+                    // The engine keeps reporting the range, so the next tick tries again.
+                    tracing::warn!(%error, "promises to leaders could not be written again");
+                    return;
+                }
+            }
+            Keyspace::Objects | Keyspace::Names => {}
+        }
+
+        self.engine.give_up(damage);
+    }
+
+    /// Records durably that rows of these partitions are lost. Their reads no longer count towards a quorum, and no
+    /// later dot covers the lost writes.
     pub(in crate::store) fn record_loss(
         &self,
         serving: &ServingState,
         partitions: &[PartitionId],
     ) -> Result<(), DirectoryError> {
-        self.recovery
-            .eligibility
-            .remove(serving.trees.partitions(), partitions, |untrusted| self.save_untrusted(untrusted))?;
+        let partition_count = serving.trees.partitions();
+        self.recovery.eligibility.remove(partition_count, partitions, |untrusted| self.save_untrusted(untrusted))?;
         self.dots.forget_instance(serving, partitions);
-        partitions.iter().for_each(|partition| serving.stable.suspend(*partition));
+
+        // With its stable context, a partition that lacks writes would take the missing versions for replaced ones.
+        for &partition in partitions {
+            serving.stable.suspend(partition);
+        }
         Ok(())
     }
 }
 
+/// The partitions that may have objects in any of these ranges, sorted.
+fn partitions_with_damaged_objects(damaged_ranges: &[Damage], count: PartitionCount) -> Vec<PartitionId> {
+    let of_objects = damaged_ranges.iter().filter(|damage| damage.keyspace == Keyspace::Objects);
+    let mut partitions: Vec<_> = of_objects.flat_map(|damage| partitions_of(damage, count)).collect();
+    partitions.sort_unstable();
+    partitions.dedup();
+    partitions
+}
+
 /// The partitions that may have rows in a damaged range of objects.
-fn partitions_of(damage: &Damage, of: PartitionCount) -> impl Iterator<Item = PartitionId> + use<> {
-    let first = of.partition_of(token_of(&damage.first, 0));
-    let last = of.partition_of(damage.last.as_ref().map_or(Token(u64::MAX), |last| token_of(last, u8::MAX)));
+fn partitions_of(damage: &Damage, count: PartitionCount) -> impl Iterator<Item = PartitionId> + use<> {
+    let first_token = token_of(&damage.first, 0);
+    let last_token = match &damage.last {
+        Some(last_row) => token_of(last_row, u8::MAX),
+        None => Token(u64::MAX),
+    };
+
+    let first = count.partition_of(first_token);
+    let last = count.partition_of(last_token);
     (first.0..=last.0).map(PartitionId)
 }
 
-/// The token at the start of a row key. A bound may be shorter and is filled up with `missing`.
-fn token_of(row: &[u8], missing: u8) -> Token {
-    let mut token = [missing; size_of::<Token>()];
-    token.iter_mut().zip(row).for_each(|(into, byte)| *into = *byte);
+/// The token at the start of a row key. The bound of a range may be shorter than a token, and is then padded.
+fn token_of(row: &[u8], padding: u8) -> Token {
+    let mut token = [padding; size_of::<Token>()];
+    let length = row.len().min(token.len());
+    token[..length].copy_from_slice(&row[..length]);
     Token(u64::from_be_bytes(token))
 }
 

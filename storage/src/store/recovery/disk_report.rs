@@ -1,4 +1,6 @@
-//! The disk report: what a node tells a peer about both their disks, with every message.
+//! The disk report, which is part of every message between nodes. It says how far the sender's disk has come, and what
+//! the sender remembers of the receiver's disk. From these reports a node can learn that it has started on an old copy
+//! of its disk. This file has the format, and `peer_disks.rs` produces and evaluates the reports.
 
 use crate::store::directory::starts::{ReportedDisk, Start};
 use crate::versions::ActorId;
@@ -12,7 +14,8 @@ pub struct DiskProgress {
     pub durable: u64,
     /// The number of this report. It increases with each report.
     pub turn: u64,
-    /// Writes that were sent with a report of a lower number are on the node's disk, and `durable` covers them.
+    /// Writes that were sent with a report whose `turn` is below this number are on the node's disk, and `durable`
+    /// covers them.
     pub over: u64,
 }
 
@@ -20,7 +23,7 @@ pub struct DiskProgress {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskReport {
     /// The progress of the sender's disk. It replaces what the receiver remembers of that disk, so it is sent only
-    /// after the receiver has reported all of that.
+    /// after the receiver has told the sender all that it remembers.
     pub sender: Option<DiskProgress>,
     /// What the sender remembers of the receiver's disk.
     pub receiver: Option<ReportedDisk>,
@@ -32,11 +35,18 @@ impl DiskReport {
 
     /// Encodes the report as eight little-endian numbers. A start counter of 0 means that the part is missing.
     pub fn encode(&self) -> [u8; Self::BYTES] {
-        let own = self.sender.map(|own| [own.start.counter, own.start.instance.0, own.durable, own.turn, own.over]);
-        let yours = self.receiver.map(|seen| [seen.start.counter, seen.start.instance.0, seen.durable]);
-        let numbers = own.unwrap_or_default().into_iter().chain(yours.unwrap_or_default());
+        let sender = match self.sender {
+            Some(DiskProgress { start, durable, turn, over }) => [start.counter, start.instance.0, durable, turn, over],
+            None => [0; 5],
+        };
+        let receiver = match self.receiver {
+            Some(ReportedDisk { start, durable }) => [start.counter, start.instance.0, durable],
+            None => [0; 3],
+        };
+
         let mut out = [0; Self::BYTES];
-        for (field, number) in out.as_chunks_mut().0.iter_mut().zip(numbers) {
+        let (fields, _) = out.as_chunks_mut();
+        for (field, number) in fields.iter_mut().zip(sender.into_iter().chain(receiver)) {
             *field = number.to_le_bytes();
         }
         out
@@ -47,11 +57,13 @@ impl DiskReport {
         let (fields, _) = bytes.as_chunks::<8>();
         let field = |at: usize| u64::from_le_bytes(fields[at]);
         let start = |at| Start { counter: field(at), instance: ActorId(field(at + 1)) };
+
         let sender = DiskProgress { start: start(0), durable: field(2), turn: field(3), over: field(4) };
         let receiver = ReportedDisk { start: start(5), durable: field(7) };
+
         Self {
-            sender: Some(sender).filter(|own| own.start.counter > 0),
-            receiver: Some(receiver).filter(|s| s.start.counter > 0),
+            sender: if sender.start.counter > 0 { Some(sender) } else { None },
+            receiver: if receiver.start.counter > 0 { Some(receiver) } else { None },
         }
     }
 }

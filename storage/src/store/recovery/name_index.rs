@@ -1,6 +1,8 @@
-//! Repairs a damaged part of the names index from the objects.
+//! A background pass that repairs a damaged range of the names index, which lists the keys with a value in byte order
+//! for listings. Objects are stored in the order of their tokens, so the pass has to read all of them to find those
+//! whose names are in the range.
 //!
-//! Until all names are written, the engine keeps the damage in its list, and listings that need the damaged part fail.
+//! Until all names are written, the engine keeps reporting the damage, and listings that need the range fail.
 
 use std::sync::Arc;
 
@@ -14,7 +16,7 @@ use crate::store::rows::pass::{Cursor, Job};
 use crate::store::{StoreCore, StoreError};
 use crate::versions::Object;
 
-/// Goes through all objects.
+/// Goes through all objects, once for each damaged range.
 pub(in crate::store) struct NameIndexRepair;
 
 impl Job for NameIndexRepair {
@@ -23,19 +25,27 @@ impl Job for NameIndexRepair {
     const PAUSE_SECONDS_MAX: u64 = backoff::SECONDS_MAX;
 
     fn take_due(&mut self, store: &StoreCore) -> Option<Damage> {
-        store.engine.damage().into_iter().find(|it| it.keyspace == Keyspace::Names && store.indexes.can_lose(it))
+        // The entries of secondary indexes share this keyspace. A range with such entries waits until the indexes are
+        // marked for a new build.
+        let mut damaged_ranges = store.engine.damage().into_iter();
+        damaged_ranges.find(|damage| damage.keyspace == Keyspace::Names && store.indexes.can_lose(damage))
     }
 
     fn page(&mut self, store: &Arc<StoreCore>, damage: &Damage, cursor: &mut Cursor) -> Result<(), StoreError> {
         if cursor.is_at_start() {
             ChangeFeed::of(store).note_damaged_changes(damage)?;
         }
+
         let rows = cursor.read(store, Keyspace::Objects, &[], None)?;
-        let names = names_in(damage, &rows);
         if rows.is_empty() {
+            // All names have been written, so the engine can drop the damaged range.
             store.counters.note_damage();
             store.engine.give_up(damage);
-        } else if !names.is_empty() {
+            return Ok(());
+        }
+
+        let names = names_in(damage, &rows);
+        if !names.is_empty() {
             store.write_entries(names, cursor.generation, Durability::Fsync)?;
         }
         Ok(())
@@ -46,12 +56,22 @@ impl Job for NameIndexRepair {
     }
 }
 
-/// The names of these objects that are in the damaged range. A key without a value has none.
+/// The writes that restore those names of these objects which are in the damaged range.
 fn names_in(damage: &Damage, rows: &Rows) -> Batch {
-    let is_dead = |envelope| Object::decode(envelope).is_ok_and(|object| !object.is_in_use());
-    let names = rows.iter().filter(|(_, envelope)| !is_dead(envelope)).map(|(row, _)| &row[size_of::<Token>()..]);
-    let damaged = names.filter(|name| damage.covers(Keyspace::Names, name));
-    let write =
-        |name| Write { keyspace: Keyspace::Names, key: Bytes::copy_from_slice(name), value: Some(Bytes::new()) };
-    damaged.map(write).collect()
+    let mut writes = Batch::new();
+    for (row, envelope) in rows {
+        // A key without a value has no name.
+        let is_dead = Object::decode(envelope).is_ok_and(|object| !object.is_in_use());
+        if is_dead {
+            continue;
+        }
+
+        // A row key is the token followed by the name.
+        let name = &row[size_of::<Token>()..];
+        if damage.covers(Keyspace::Names, name) {
+            let key = Bytes::copy_from_slice(name);
+            writes.push(Write { keyspace: Keyspace::Names, key, value: Some(Bytes::new()) });
+        }
+    }
+    writes
 }

@@ -1,5 +1,18 @@
-//! Remembers the state of other nodes' disks, which the nodes report to each other. This reveals an older copy of a
-//! disk that was put back (`docs/decisions/0004-storage-instances.md`).
+//! Remembers how far the disks of other nodes have come. A node that starts on an old copy of its disk cannot tell so
+//! by itself, and depends on this memory of its peers (`docs/decisions/0004-storage-instances.md`).
+//!
+//! Every message between nodes carries a [`DiskReport`]. For each peer, this node keeps the last reported start and
+//! durable sequence number. It also keeps the *unconfirmed* writes: those that the peer has sent here, but has not yet
+//! reported as being on its own disk.
+//!
+//! When a node starts:
+//!
+//! 1. It asks each peer what the peer remembers of it ([`DiskRecords::record_of`]).
+//! 2. It merges the rows of its unconfirmed writes, which its disk may lack.
+//! 3. It calls [`DiskRecords::note_all_reported`]. Only then does it report its own progress to that peer, because a
+//!    report replaces what the peer remembers.
+//!
+//! A peer that was absent during the start may reveal the old copy later ([`DiskRecords::on_report`]).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,8 +32,8 @@ use crate::store::{DirectoryError, DiskRecords, StoreError};
 
 /// The row that stores the last report of each node.
 pub(in crate::store) const ROW: &[u8] = b"store/seen";
-/// The maximum number of remembered writes of one peer that may not be on its disk yet. It exceeds what its engine's
-/// queue and one batch between nodes hold.
+/// The maximum number of unconfirmed writes that are remembered for one peer. It exceeds what the peer's write queue
+/// and one batch between nodes can hold.
 const UNCONFIRMED_MAX: usize = 1 << 16;
 /// The maximum number of rows read per token. There is nearly always one.
 const ROWS_OF_TOKEN_MAX: usize = 64;
@@ -42,28 +55,42 @@ struct PeerDisk {
     reported: Option<ReportedDisk>,
     /// The number of its last report ([`DiskProgress::turn`]).
     turn: u64,
-    /// Writes that it coordinated and sent here, but has not reported as durable: the number of its last report at that
-    /// time, and the token.
-    unconfirmed: VecDeque<(u64, Token)>,
+    /// Writes that it coordinated and sent here, but has not reported as durable. Oldest first.
+    unconfirmed: VecDeque<UnconfirmedWrite>,
     /// The peer has reported all that it remembers of this node, and this node has fetched the writes that it lacked.
     has_reported_all: bool,
+}
+
+#[derive(Debug)]
+struct UnconfirmedWrite {
+    /// The number of the peer's last report when the write arrived.
+    turn: u64,
+    token: Token,
 }
 
 impl PeerDisk {
     fn on_progress(&mut self, progress: DiskProgress) {
         match &mut self.reported {
             // The report comes from an earlier process and arrived after a report of its successor.
-            Some(seen) if seen.start.counter > progress.start.counter => return,
-            Some(seen) if seen.start == progress.start => {
-                (self.turn, seen.durable) = (self.turn.max(progress.turn), seen.durable.max(progress.durable));
+            Some(known) if known.start.counter > progress.start.counter => return,
+            Some(known) if known.start == progress.start => {
+                self.turn = self.turn.max(progress.turn);
+                known.durable = known.durable.max(progress.durable);
             }
-            seen => {
-                *seen = Some(ReportedDisk { start: progress.start, durable: progress.durable });
+            // This is the first report of a start.
+            _ => {
+                self.reported = Some(ReportedDisk { start: progress.start, durable: progress.durable });
                 self.turn = progress.turn;
-                self.unconfirmed.iter_mut().for_each(|(turn, _)| *turn = progress.turn);
+
+                // Each process numbers its reports from 0, so the numbers of the previous start mean nothing now.
+                for write in &mut self.unconfirmed {
+                    write.turn = progress.turn;
+                }
             }
         }
-        while self.unconfirmed.front().is_some_and(|(turn, _)| *turn < progress.over) {
+
+        // The report confirms the writes that were sent before the report with the number `over`.
+        while self.unconfirmed.front().is_some_and(|write| write.turn < progress.over) {
             self.unconfirmed.pop_front();
         }
     }
@@ -71,30 +98,43 @@ impl PeerDisk {
     fn note_write(&mut self, token: Token) {
         if self.unconfirmed.len() == UNCONFIRMED_MAX {
             self.unconfirmed.pop_front();
-            // This drops a remembered write. No disk reaches this number, so the peer must be refilled after its next
-            // start.
-            self.reported.iter_mut().for_each(|seen| seen.durable = u64::MAX);
+
+            // The dropped write can no longer be returned to the peer. No disk reaches the number `u64::MAX`, so the
+            // peer's next start is found stale, and the peer is refilled.
+            if let Some(reported) = &mut self.reported {
+                reported.durable = u64::MAX;
+            }
         }
-        self.unconfirmed.push_back((self.turn, token));
+        self.unconfirmed.push_back(UnconfirmedWrite { turn: self.turn, token });
     }
 }
 
+/// What this node knows of its own disk and of those of its peers.
 #[derive(Debug, Default)]
-struct State {
-    /// This node's starts, by which it judges what others remember of it. Empty until it serves.
-    own: StartHistory,
+struct KnownDisks {
+    /// This node's starts, with which it compares what others remember of it. Empty until it serves.
+    own_starts: StartHistory,
     peers: BTreeMap<NodeId, PeerDisk>,
 }
 
-impl State {
-    /// Judges this node's disk by what a peer remembers of it. Returns a verdict if the disk is an older copy and this
-    /// node did not know that.
-    fn evaluate(&mut self, from: NodeId, reported: Option<ReportedDisk>) -> Option<StartVerdict> {
+impl KnownDisks {
+    /// Compares this node's disk with what a peer remembers of it. If that reveals the disk as an old copy, records the
+    /// verdict in the history of starts, and returns it.
+    fn detect_old_copy(&mut self, from: NodeId, remembered: Option<ReportedDisk>) -> Option<StartVerdict> {
+        // From then on the peer remembers the current start, which says nothing about earlier ones.
         let has_reported_all = self.peers.get(&from).is_some_and(|peer| peer.has_reported_all);
-        let instance = self.own.instance().filter(|_| !has_reported_all)?;
-        let verdict = assess_start(&self.own, [reported]);
-        let is_stale = matches!(verdict, StartVerdict::Stale { .. });
-        is_stale.then(|| self.own.serve(verdict, instance)).map(|()| verdict)
+        if has_reported_all {
+            return None;
+        }
+
+        let instance = self.own_starts.instance()?;
+        let verdict = assess_start(&self.own_starts, [remembered]);
+        if !matches!(verdict, StartVerdict::Stale { .. }) {
+            return None;
+        }
+
+        self.own_starts.serve(verdict, instance);
+        Some(verdict)
     }
 }
 
@@ -102,35 +142,36 @@ impl State {
 /// only copies partitions.
 #[derive(Debug, Default)]
 pub(in crate::store) struct PeerDisks {
-    state: Mutex<State>,
+    state: Mutex<KnownDisks>,
+    /// Whether the last reports have changed since they were saved.
     unsaved: AtomicBool,
 }
 
 impl PeerDisks {
     /// Loads the last reports. If they are damaged, an error is logged and this node starts without them. At worst it
-    /// then cannot judge a peer's start.
+    /// then cannot tell a peer whether its disk is an old copy.
     pub(in crate::store) fn open(engine: &dyn Engine) -> Result<Self, EngineError> {
-        let row = match engine.get(Keyspace::Meta, ROW) {
+        let decoded = match engine.get(Keyspace::Meta, ROW) {
+            Ok(Some(row)) => serde_json::from_slice(&row).map_err(|error| error.to_string()),
+            Ok(None) => Ok(BTreeMap::new()),
             Err(EngineError::Damaged(reason)) => Err(reason),
-            read => Ok(read?),
+            Err(error) => return Err(error),
         };
-        let read = row.and_then(|row| match row {
-            Some(row) => serde_json::from_slice(&row).map_err(|error| error.to_string()),
-            None => Ok(BTreeMap::new()),
-        });
-        let reported: BTreeMap<NodeId, ReportedDisk> = read.unwrap_or_else(|error| {
+        let reports: BTreeMap<NodeId, ReportedDisk> = decoded.unwrap_or_else(|error| {
             tracing::error!(error, "the last reports about other nodes' disks are damaged and were dropped");
             BTreeMap::new()
         });
-        let peers =
-            reported.into_iter().map(|(node, seen)| (node, PeerDisk { reported: Some(seen), ..PeerDisk::default() }));
-        let state = State { peers: peers.collect(), ..State::default() };
+
+        let mut state = KnownDisks::default();
+        for (node, reported) in reports {
+            state.peers.insert(node, PeerDisk { reported: Some(reported), ..PeerDisk::default() });
+        }
         Ok(Self { state: Mutex::new(state), unsaved: AtomicBool::new(false) })
     }
 
     /// Sets this node's starts when it begins to serve.
-    pub(in crate::store) fn begin(&self, own: StartHistory) {
-        self.state.lock().own = own;
+    pub(in crate::store) fn begin(&self, own_starts: StartHistory) {
+        self.state.lock().own_starts = own_starts;
     }
 
     /// Requests another save, because the disk has lost the last one.
@@ -138,10 +179,12 @@ impl PeerDisks {
         self.unsaved.store(true, Ordering::Release);
     }
 
-    fn unsaved(&self) -> Option<Vec<u8>> {
+    /// Encodes the last reports if they need to be saved, and counts them as saved.
+    fn take_unsaved(&self) -> Option<Vec<u8>> {
         if !self.unsaved.swap(false, Ordering::AcqRel) {
             return None;
         }
+
         let state = self.state.lock();
         let reported: BTreeMap<_, _> =
             state.peers.iter().filter_map(|(node, peer)| Some((node, peer.reported?))).collect();
@@ -152,44 +195,58 @@ impl PeerDisks {
 impl DiskRecords<'_> {
     /// This node's starts, to be stored with its disk.
     pub fn starts(&self) -> StartHistory {
-        self.disks.state.lock().own.clone()
+        self.disks.state.lock().own_starts.clone()
     }
 
     /// The disk report for a message that is about to be sent to the node.
     pub fn report_for(&self, node: NodeId) -> DiskReport {
         let state = self.disks.state.lock();
         let Some(peer) = state.peers.get(&node) else { return DiskReport::default() };
-        let own = state.own.last().filter(|_| peer.has_reported_all);
-        DiskReport { sender: own.map(|start| self.core.writes.sync_progress.progress(start)), receiver: peer.reported }
+
+        // This node's progress would replace what the peer remembers, so it is held back until the peer has told that.
+        let sender = match state.own_starts.last() {
+            Some(start) if peer.has_reported_all => Some(self.core.writes.sync_progress.progress(start)),
+            _ => None,
+        };
+        DiskReport { sender, receiver: peer.reported }
     }
 
     /// Processes the disk report of a message. Returns `false` if it shows that this disk lacks writes that it once
     /// had. From then on no read from this node counts, and the content of the message must not be combined with
     /// earlier reads from this disk.
     pub fn on_report(&self, from: NodeId, report: &DiskReport) -> bool {
-        let memory = self.disks;
-        let mut state = memory.state.lock();
-        let verdict = state.evaluate(from, report.receiver);
+        let mut state = self.disks.state.lock();
+        let stale_verdict = state.detect_old_copy(from, report.receiver);
+
         let peer = state.peers.entry(from).or_default();
         let before = peer.reported;
-        report.sender.into_iter().for_each(|progress| peer.on_progress(progress));
+        if let Some(progress) = report.sender {
+            peer.on_progress(progress);
+        }
         let after = peer.reported;
         drop(state);
+
+        // A new start is saved at once. Other progress waits for the next tick.
         if after != before {
-            memory.unsaved.store(true, Ordering::Release);
+            self.disks.unsaved.store(true, Ordering::Release);
         }
-        if after.map(|seen| seen.start) != before.map(|seen| seen.start) {
+        let is_new_start = after.map(|disk| disk.start) != before.map(|disk| disk.start);
+        if is_new_start {
             self.save_reports();
         }
-        if let (Some(verdict), Some(serving)) = (verdict, self.core.serving.get()) {
+
+        let Some(verdict) = stale_verdict else { return true };
+        if let Some(serving) = self.core.serving.get() {
             tracing::error!(%from, ?verdict, "this disk is an older copy: its reads will count again after a refill");
+
+            // This changes only the memory. `note_all_reported` makes it durable.
             self.core.recovery.eligibility.distrust_all(serving.trees.partitions());
             serving.stable.suspend_all();
         }
-        verdict.is_none()
+        false
     }
 
-    /// Remembers a replica's write whose coordinator may not have it on disk yet. Call this before the write is merged.
+    /// Remembers a write that its coordinator may not have on disk yet. Call this before the write is merged.
     pub fn note_write(&self, from: NodeId, key: &Key) {
         self.disks.state.lock().peers.entry(from).or_default().note_write(key.token());
     }
@@ -199,18 +256,22 @@ impl DiskRecords<'_> {
         self.disks.state.lock().peers.get(&node)?.reported
     }
 
-    /// What this node remembers of a node that is starting: a page of about `bytes_max` bytes that begins at a token.
-    /// Reads the disk.
+    /// What this node remembers of a node that is starting. The rows of its unconfirmed writes come in pages of about
+    /// `bytes_max` bytes, and this page begins at the token `from`. Reads the disk.
     pub fn record_of(&self, node: NodeId, from: Token, bytes_max: usize) -> Result<DiskRecord, StoreError> {
-        let (reported, tokens) = match self.disks.state.lock().peers.get(&node) {
-            Some(peer) => (peer.reported, peer.unconfirmed.iter().map(|(_, token)| *token).collect::<BTreeSet<_>>()),
-            None => return Ok(DiskRecord::default()),
-        };
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let state = self.disks.state.lock();
+        let Some(peer) = state.peers.get(&node) else { return Ok(DiskRecord::default()) };
+        let reported = peer.reported;
+        let tokens: BTreeSet<Token> = peer.unconfirmed.iter().map(|write| write.token).collect();
+        drop(state);
+
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         for &token in tokens.range(from..) {
             if bytes >= bytes_max {
                 return Ok(DiskRecord { reported, rows, next: Some(token) });
             }
+
             let page = self.core.scan((token, token), None, ROWS_OF_TOKEN_MAX, usize::MAX)?;
             bytes += page.rows.iter().map(|(row, envelope)| row.len() + envelope.len()).sum::<usize>();
             rows.extend(page.rows);
@@ -220,15 +281,20 @@ impl DiskRecords<'_> {
 
     /// Records that a node has reported all that it remembers of this one, and that the writes missing here were
     /// merged. From now on that node gets reports of this disk's progress, which replace what it remembers. Writes to
-    /// the disk if the node's answer changed the verdict on this disk.
+    /// the disk if a peer's report has changed the verdict on this disk.
     pub fn note_all_reported(&self, node: NodeId) -> Result<(), DirectoryError> {
-        let own = self.starts();
+        // If the disk was found to be an old copy, that must be durable before the peer's evidence is replaced.
+        let own_starts = self.starts();
         if let Some(lifecycle) = &self.core.lifecycle
-            && lifecycle.directory.starts() != own
+            && lifecycle.directory.starts() != own_starts
         {
             let untrusted = self.core.recovery.eligibility.current();
-            lifecycle.directory.change(|identity| (identity.starts, identity.distrust) = (own, untrusted))?;
+            lifecycle.directory.change(|identity| {
+                identity.starts = own_starts;
+                identity.distrust = untrusted;
+            })?;
         }
+
         self.disks.state.lock().peers.entry(node).or_default().has_reported_all = true;
         Ok(())
     }
@@ -240,19 +306,21 @@ impl DiskRecords<'_> {
 
     /// Saves the last reports if they have changed and the disk is not full. Does not wait for the disk.
     pub(in crate::store) fn save_reports(&self) {
-        let has_room = self.core.writes.guard.allowed() != AllowedWrites::Nothing;
-        let Some(reported) = has_room.then(|| self.disks.unsaved()).flatten() else { return };
+        if self.core.writes.guard.allowed() == AllowedWrites::Nothing {
+            return;
+        }
+        let Some(reports) = self.disks.take_unsaved() else { return };
+
+        // If the write is refused or fails, the next call tries again.
         let core = self.core.clone();
         let done = Box::new(move |result: Result<(), EngineError>| {
             core.recovery.peer_disks.unsaved.fetch_or(result.is_err(), Ordering::AcqRel);
         });
-        let row = Write { keyspace: Keyspace::Meta, key: Bytes::from_static(ROW), value: Some(reported.into()) };
-        if self
-            .core
-            .engine
-            .submit(self.core.engine.generation(), SmallVec::from([row]), Durability::Fsync, done)
-            .is_err()
-        {
+
+        let engine = &self.core.engine;
+        let row = Write { keyspace: Keyspace::Meta, key: Bytes::from_static(ROW), value: Some(reports.into()) };
+        let queued = engine.submit(engine.generation(), SmallVec::from([row]), Durability::Fsync, done);
+        if queued.is_err() {
             self.disks.unsaved.store(true, Ordering::Release);
         }
     }

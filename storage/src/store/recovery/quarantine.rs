@@ -1,5 +1,6 @@
-//! Reads back engines that were moved aside. Their readable rows are merged into the store, page by page, while it
-//! serves.
+//! Salvages quarantined engines. An engine that is damaged as a whole is moved aside at the start, and the node begins
+//! with an empty one. While the node serves, a background pass merges the readable objects and hints of the old engine
+//! into the store, page by page.
 //!
 //! A damaged engine may have the only copy of a write, if the copies of the other replicas are damaged too. A node
 //! therefore reports in its sync status ([`PartitionSyncStatus`]) whether it still has such an engine to read. Until it
@@ -16,10 +17,10 @@ use serde::{Deserialize, Serialize};
 
 use super::backoff::RetrySchedule;
 use crate::Key;
-use crate::engine::{Durability, Engine, EngineError, Keyspace};
+use crate::engine::{Durability, Engine, EngineError, Keyspace, Rows};
 use crate::store::directory::lifecycle::Lifecycle;
 use crate::store::scan::IoMode;
-use crate::store::{Rebuild, Recovery, RowPart, Store, StoreError, hints};
+use crate::store::{Rebuild, Recovery, RowPart, Store, StoreError, WriteCallback, hints};
 
 /// The number of rows merged per step.
 const PAGE_ROWS: usize = 256;
@@ -39,7 +40,7 @@ pub enum PartitionSyncStatus {
     Recovering,
 }
 
-/// The progress of reading back.
+/// Reads the quarantined engines, one after the other.
 #[derive(Default)]
 pub(in crate::store) struct QuarantineReader {
     pass: Option<QuarantinePass>,
@@ -47,37 +48,51 @@ pub(in crate::store) struct QuarantineReader {
     backoff: RetrySchedule,
 }
 
-/// One pass over an engine that was moved aside.
+/// One pass over a quarantined engine. It merges the objects, then the hints, and then waits for a sync of the store.
 struct QuarantinePass {
     path: PathBuf,
     engine: Arc<dyn Engine>,
-    /// The keyspace being read, and the key at which the next page begins. Objects come first.
+    /// The keyspace being read.
     keyspace: Keyspace,
+    /// The key at which the next page begins.
     from: Vec<u8>,
+    /// The number of merged rows whose write has failed.
     failures: Arc<AtomicUsize>,
-    /// The result of the sync, once all rows are queued.
-    ending: Option<Receiver<Result<(), EngineError>>>,
+    /// Receives the result of the final sync. `None` until all rows are queued.
+    final_sync: Option<Receiver<Result<(), EngineError>>>,
+}
+
+/// The result of one step of a [`QuarantinePass`].
+enum PassProgress {
+    Advanced,
+    /// The store's engine has to finish some writes first.
+    Waiting,
+    /// All readable rows are durable in the store.
+    Complete,
 }
 
 impl Recovery<'_> {
     /// The sync status of a partition on this node. A node that lost its own data asks for it.
     pub fn sync_status(&self, partition: PartitionId) -> PartitionSyncStatus {
         let Some(serving) = self.core.serving.get() else { return PartitionSyncStatus::Recovering };
-        let (first, _) = serving.trees.partitions().tokens(partition);
-        let has_unread = || {
-            self.core.lifecycle.as_ref().is_some_and(|lifecycle| !lifecycle.directory.unread_quarantined().is_empty())
-        };
-        match self.core.recovery.eligibility.covers(first) {
-            true => PartitionSyncStatus::Complete,
-            false if has_unread() => PartitionSyncStatus::Recovering,
-            false => PartitionSyncStatus::Recovered,
+
+        let (first_token, _) = serving.trees.partitions().tokens(partition);
+        if self.core.recovery.eligibility.covers(first_token) {
+            return PartitionSyncStatus::Complete;
         }
+
+        if let Some(lifecycle) = &self.core.lifecycle
+            && !lifecycle.directory.unread_quarantined().is_empty()
+        {
+            return PartitionSyncStatus::Recovering;
+        }
+        PartitionSyncStatus::Recovered
     }
 }
 
 impl QuarantineReader {
-    /// Merges the next page of an engine that was moved aside. Returns [`Rebuild::Finished`] if there is none, or
-    /// during the pause after a failure.
+    /// Merges the next page of a quarantined engine. Returns [`Rebuild::Finished`] if there is none, or during the
+    /// pause after a failure.
     pub(in crate::store) fn step(&mut self, store: &Store) -> Rebuild {
         let Some(lifecycle) = &store.core.lifecycle else { return Rebuild::Finished };
         let now = store.core.clock.seconds();
@@ -85,104 +100,145 @@ impl QuarantineReader {
             return Rebuild::Finished;
         }
         let Some(path) = lifecycle.directory.unread_quarantined().into_iter().next() else { return Rebuild::Finished };
-        let pass = self.pass.take().filter(|pass| pass.path == path);
-        let pass = pass.map_or_else(|| QuarantinePass::begin(lifecycle, &path), Ok);
-        match pass.and_then(|pass| pass.advance(store, lifecycle)) {
-            Ok((step, pass)) => {
-                *self = Self { pass, backoff: RetrySchedule::default() };
-                step
+
+        match self.advance_pass(store, lifecycle, &path) {
+            Ok(result) => {
+                self.backoff = RetrySchedule::default();
+                result
             }
             Err(error) => {
                 tracing::warn!(aside = %path.display(), %error, "an engine that was moved aside cannot be read completely");
-                *self = Self { pass: None, backoff: self.backoff.longer(now) };
+                self.backoff = self.backoff.longer(now);
+
+                // If all partitions are trusted again, the other replicas had all writes, and the engine is not needed.
+                // If it cannot be forgotten now, that is tried again after the next pause.
                 if store.core.recovery.eligibility.is_whole() {
-                    // The other replicas had all writes. If this fails, it is tried again after the next pause.
                     let _ = lifecycle.directory.forget_quarantined(&path);
                 }
                 Rebuild::Advanced
             }
         }
     }
+
+    /// Continues or begins the pass over the engine at `path`. After an error the pass is dropped, and starts over.
+    fn advance_pass(&mut self, store: &Store, lifecycle: &Lifecycle, path: &Path) -> Result<Rebuild, StoreError> {
+        let running = self.pass.take().filter(|pass| pass.path == path);
+        let mut pass = match running {
+            Some(pass) => pass,
+            None => QuarantinePass::begin(lifecycle, path)?,
+        };
+
+        let result = match pass.advance(store, lifecycle)? {
+            PassProgress::Complete => return Ok(Rebuild::Advanced),
+            PassProgress::Advanced => Rebuild::Advanced,
+            PassProgress::Waiting => Rebuild::Waiting,
+        };
+        self.pass = Some(pass);
+        Ok(result)
+    }
 }
 
 impl QuarantinePass {
-    fn advance(mut self, store: &Store, lifecycle: &Lifecycle) -> Result<(Rebuild, Option<Self>), StoreError> {
-        if let Some(ending) = &self.ending {
-            match ending.try_recv() {
-                Err(TryRecvError::Empty) => return Ok((Rebuild::Waiting, Some(self))),
-                Ok(Ok(())) if self.failures.load(Ordering::SeqCst) == 0 => {}
-                _ => return Err(EngineError::Write("some of the rows could not be written".into()).into()),
-            }
-            self.engine.close()?;
-            lifecycle
-                .directory
-                .forget_quarantined(&self.path)
-                .map_err(|error| EngineError::Write(error.to_string()))?;
-            tracing::warn!(aside = %self.path.display(), "the readable rows of this engine were merged");
-            return Ok((Rebuild::Advanced, None));
+    fn begin(lifecycle: &Lifecycle, path: &Path) -> Result<Self, StoreError> {
+        let engine = (lifecycle.open_engine)(path)?;
+        Ok(Self {
+            path: path.into(),
+            engine,
+            keyspace: Keyspace::Objects,
+            from: Vec::new(),
+            failures: Arc::default(),
+            final_sync: None,
+        })
+    }
+
+    fn advance(&mut self, store: &Store, lifecycle: &Lifecycle) -> Result<PassProgress, StoreError> {
+        let Some(final_sync) = &self.final_sync else { return self.merge_page(store) };
+
+        match final_sync.try_recv() {
+            Err(TryRecvError::Empty) => return Ok(PassProgress::Waiting),
+            Ok(Ok(())) if self.failures.load(Ordering::SeqCst) == 0 => {}
+            _ => return Err(EngineError::Write("some of the rows could not be written".into()).into()),
         }
-        let rows = self.page()?;
-        let Some((last, _)) = rows.last() else {
-            match self.keyspace {
-                Keyspace::Objects => (self.keyspace, self.from) = (Keyspace::Hints, Vec::new()),
-                _ => {
-                    let (sender, synced) = sync_channel(1);
-                    store.sync(Box::new(move |result| drop(sender.try_send(result))))?;
-                    self.ending = Some(synced);
-                }
-            }
-            return Ok((Rebuild::Advanced, Some(self)));
+
+        self.engine.close()?;
+        lifecycle.directory.forget_quarantined(&self.path).map_err(|error| EngineError::Write(error.to_string()))?;
+        tracing::warn!(aside = %self.path.display(), "the readable rows of this engine were merged");
+        Ok(PassProgress::Complete)
+    }
+
+    fn merge_page(&mut self, store: &Store) -> Result<PassProgress, StoreError> {
+        let rows = self.read_page()?;
+        let Some((last_row, _)) = rows.last() else {
+            self.end_keyspace(store)?;
+            return Ok(PassProgress::Advanced);
         };
-        let from = [last, &[0][..]].concat();
+
         if self.keyspace == Keyspace::Objects {
             store.prefetch(rows.iter().map(|(row, _)| row), RowPart::Whole);
         }
-
         for (row, value) in &rows {
             match self.merge_row(store, row, value) {
                 // The engine's queue is full. The page is read again later.
-                Err(StoreError::Engine(EngineError::Busy)) => return Ok((Rebuild::Waiting, Some(self))),
+                Err(StoreError::Engine(EngineError::Busy)) => return Ok(PassProgress::Waiting),
                 merged => merged?,
             }
         }
-        self.from = from;
-        Ok((Rebuild::Advanced, Some(self)))
+
+        // The next page begins at the smallest key after the last row.
+        self.from = [last_row, &[0][..]].concat();
+        Ok(PassProgress::Advanced)
+    }
+
+    /// Goes on from the objects to the hints, or from the hints to the final sync.
+    fn end_keyspace(&mut self, store: &Store) -> Result<(), StoreError> {
+        if self.keyspace == Keyspace::Objects {
+            self.keyspace = Keyspace::Hints;
+            self.from = Vec::new();
+            return Ok(());
+        }
+
+        let (sender, synced) = sync_channel(1);
+        store.sync(Box::new(move |result| drop(sender.try_send(result))))?;
+        self.final_sync = Some(synced);
+        Ok(())
     }
 
     /// Merges one row. A damaged row is skipped.
     fn merge_row(&self, store: &Store, row: &Bytes, value: &Bytes) -> Result<(), StoreError> {
-        let failures = self.failures.clone();
-        let claim = || -> Option<crate::store::WriteCallback> {
-            Some(Box::new(move |result| {
-                failures.fetch_add(usize::from(result.is_err()), Ordering::SeqCst);
-            }))
-        };
         let merged = match self.keyspace {
             Keyspace::Hints => {
                 let Some((target, key, envelope)) = hints::parts_of(row, value) else { return Ok(()) };
-                store.hints().keep(target, &key, &envelope, Durability::Interval, claim)
+                store.hints().keep(target, &key, &envelope, Durability::Interval, || Some(self.count_failure()))
             }
             _ => {
                 let Ok(key) = Key::from_row(row.clone()) else { return Ok(()) };
-                store.merge(&key, value, Durability::Interval, Epoch::ANY, IoMode::Blocking, |_| claim()).map(drop)
+                let done = |_| Some(self.count_failure());
+                store.merge(&key, value, Durability::Interval, Epoch::ANY, IoMode::Blocking, done).map(drop)
             }
         };
+
         match merged {
-            // A replica that has not replaced the object sends it.
+            // The envelope is damaged, or the store takes the object for replaced. If it was not replaced, another
+            // replica still has it, and sends it.
             Err(StoreError::Envelope(_) | StoreError::Late) => Ok(()),
-            taken => taken,
+            other => other,
         }
     }
 
-    fn begin(lifecycle: &Lifecycle, path: &Path) -> Result<Self, StoreError> {
-        let engine = (lifecycle.open_engine)(path)?;
-        let (keyspace, from, failures) = (Keyspace::Objects, Vec::new(), Arc::default());
-        Ok(Self { path: path.into(), engine, keyspace, from, failures, ending: None })
+    /// A callback for a write, which counts the write if it fails.
+    fn count_failure(&self) -> WriteCallback {
+        let failures = self.failures.clone();
+        Box::new(move |result| {
+            failures.fetch_add(usize::from(result.is_err()), Ordering::SeqCst);
+        })
     }
 
-    /// Reads the next page. Damaged rows of this engine are given up.
-    fn page(&self) -> Result<crate::engine::Rows, EngineError> {
-        self.engine.damage().iter().for_each(|damage| self.engine.give_up(damage));
+    /// Reads the next page. The damaged ranges that the engine has found so far are given up, so that the scan skips
+    /// them.
+    fn read_page(&self) -> Result<Rows, EngineError> {
+        for damage in &self.engine.damage() {
+            self.engine.give_up(damage);
+        }
         self.engine.scan(self.keyspace, &self.from, None, PAGE_ROWS)
     }
 }

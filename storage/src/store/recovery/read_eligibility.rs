@@ -1,5 +1,9 @@
-//! The partitions whose reads count. After a loss of data, the reads of a partition do not count until it has been
-//! refilled from the other replicas.
+//! Tracks the partitions whose reads count towards a quorum. After a loss of data a partition is *untrusted*: this node
+//! might answer with an old value or with none, although it has acknowledged a newer write. The partition is trusted
+//! again once it has been refilled from the other replicas.
+//!
+//! [`UntrustedPartitions`] is the form that is stored in the data directory. [`ReadEligibility`] holds it in memory,
+//! and every read checks it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +19,7 @@ pub(in crate::store) enum UntrustedPartitions {
     /// All reads count.
     #[default]
     Nothing,
-    /// No read counts. Used while Q is not known.
+    /// No read counts. Used while the number of partitions is not known.
     Everything,
     /// The reads of these partitions do not count.
     Partitions {
@@ -27,7 +31,8 @@ pub(in crate::store) enum UntrustedPartitions {
 }
 
 impl UntrustedPartitions {
-    /// Converts the value to partitions once Q is known.
+    /// Converts the value to a list once the number of partitions is known. A list that was made for another number
+    /// of partitions counts as [`Everything`](Self::Everything).
     pub(in crate::store) fn in_partitions(self, partitions: PartitionCount) -> Self {
         match self {
             Self::Partitions { of, list } if of == partitions => Self::Partitions { of, list },
@@ -38,7 +43,8 @@ impl UntrustedPartitions {
         }
     }
 
-    fn covers(&self, token: Token) -> bool {
+    /// Whether the partition of this token is untrusted.
+    fn contains(&self, token: Token) -> bool {
         match self {
             Self::Nothing => false,
             Self::Everything => true,
@@ -52,6 +58,7 @@ impl UntrustedPartitions {
             Self::Partitions { list, .. } => list.clone(),
             Self::Nothing => Vec::new(),
         };
+
         list.extend_from_slice(lost);
         list.sort_unstable();
         list.dedup();
@@ -69,35 +76,39 @@ impl UntrustedPartitions {
     }
 }
 
-/// The same state in memory, checked by every read.
+/// The trusted and untrusted partitions in memory.
 #[derive(Debug)]
 pub(in crate::store) struct ReadEligibility {
-    /// True if any partition is distrusted. Usually it is false, and reads check nothing else.
-    any: AtomicBool,
+    /// True if any partition is untrusted. Usually it is false, and reads check nothing else.
+    any_untrusted: AtomicBool,
     /// Never locked during a disk write.
     untrusted: RwLock<UntrustedPartitions>,
-    /// Distrusted partitions that have been refilled for the buckets with up to this N. After a restart that is done again.
-    partly: RwLock<BTreeMap<PartitionId, u8>>,
-    /// Serializes the changes. Contains the distrusted partitions that have lost more data since. A refill may already
-    /// have passed the lost rows.
-    changing: Mutex<BTreeSet<PartitionId>>,
+    /// Untrusted partitions that have been refilled for the buckets with up to this N. This is not stored, so a restart
+    /// repeats these refills.
+    partly_trusted: RwLock<BTreeMap<PartitionId, u8>>,
+    /// The partitions that have lost more data while they were untrusted. A running refill may already have passed the
+    /// lost rows, so the next refill that ends only removes the partition from this set.
+    ///
+    /// This lock also serialises the changes that are stored.
+    lost_again: Mutex<BTreeSet<PartitionId>>,
 }
 
 impl ReadEligibility {
     pub(in crate::store) fn new(untrusted: UntrustedPartitions) -> Self {
         Self {
-            any: AtomicBool::new(untrusted != UntrustedPartitions::Nothing),
+            any_untrusted: AtomicBool::new(untrusted != UntrustedPartitions::Nothing),
             untrusted: RwLock::new(untrusted),
-            partly: RwLock::default(),
-            changing: Mutex::default(),
+            partly_trusted: RwLock::default(),
+            lost_again: Mutex::default(),
         }
     }
 
+    /// Replaces the untrusted partitions, in memory only.
     pub(in crate::store) fn set(&self, untrusted: UntrustedPartitions) {
-        let mut held = self.untrusted.write();
-        self.partly.write().clear();
-        self.any.store(untrusted != UntrustedPartitions::Nothing, Ordering::Release);
-        *held = untrusted;
+        let mut current = self.untrusted.write();
+        self.partly_trusted.write().clear();
+        self.any_untrusted.store(untrusted != UntrustedPartitions::Nothing, Ordering::Release);
+        *current = untrusted;
     }
 
     /// Distrusts all partitions at once, in memory only. The caller makes it durable.
@@ -111,81 +122,112 @@ impl ReadEligibility {
 
     /// Returns true if all reads count.
     pub(in crate::store) fn is_whole(&self) -> bool {
-        !self.any.load(Ordering::Acquire)
+        !self.any_untrusted.load(Ordering::Acquire)
     }
 
+    /// Whether the reads of this token count, in all buckets.
     pub(in crate::store) fn covers(&self, token: Token) -> bool {
-        !self.any.load(Ordering::Acquire) || !self.untrusted.read().covers(token)
+        self.is_whole() || !self.untrusted.read().contains(token)
     }
 
-    /// Whether reads count in a bucket with this N, which is only asked for in a distrusted partition.
+    /// Whether the reads of this token count in a bucket with the replication factor `n`. The closure is called only if
+    /// the partition is partly trusted.
     pub(in crate::store) fn covers_bucket(&self, token: Token, n: impl FnOnce() -> u8) -> bool {
-        self.covers(token) || self.n_covered(token).is_some_and(|most| n() <= most)
+        self.covers(token) || self.highest_trusted_n(token).is_some_and(|highest| n() <= highest)
     }
 
-    fn n_covered(&self, token: Token) -> Option<u8> {
+    /// The highest N for which the untrusted partition of this token has been refilled.
+    fn highest_trusted_n(&self, token: Token) -> Option<u8> {
         let UntrustedPartitions::Partitions { of, .. } = *self.untrusted.read() else { return None };
-        self.partly.read().get(&of.partition_of(token)).copied()
+        self.partly_trusted.read().get(&of.partition_of(token)).copied()
     }
 
-    /// Trusts partitions for the buckets with up to this N, unless they have lost more data. Their refill must then begin again.
+    /// Trusts refilled partitions for the buckets with up to this N. A partition that has lost more data meanwhile is
+    /// left out, and its refill must begin again.
     pub(in crate::store) fn add_partly(&self, refilled: &[PartitionId], n: u8) {
-        let mut lost_again = self.changing.lock();
-        let refilled = refilled.iter().filter(|partition| !lost_again.remove(partition));
-        self.partly.write().extend(refilled.map(|partition| (*partition, n)));
+        let mut lost_again = self.lost_again.lock();
+        let mut partly_trusted = self.partly_trusted.write();
+
+        for &partition in refilled {
+            let has_lost_more = lost_again.remove(&partition);
+            if !has_lost_more {
+                partly_trusted.insert(partition, n);
+            }
+        }
     }
 
+    /// The partly trusted partitions, each with the highest N for which its reads count.
     pub(in crate::store) fn partly(&self) -> BTreeMap<PartitionId, u8> {
-        self.partly.read().clone()
+        self.partly_trusted.read().clone()
     }
 
     /// Trusts refilled partitions again, after `persist` has made that durable. A partition that has lost more data
-    /// stays distrusted until the next refill.
+    /// stays untrusted until the next refill.
     pub(in crate::store) fn add<E>(
         &self,
         refilled: &[PartitionId],
         persist: impl FnOnce(&UntrustedPartitions) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut lost_again = self.changing.lock();
-        let refilled = refilled.iter().copied().filter(|partition| !lost_again.remove(partition)).collect();
-        self.change(|held| held.without(&refilled), persist)?;
-        self.partly.write().retain(|partition, _| !refilled.contains(partition));
+        let mut lost_again = self.lost_again.lock();
+
+        let mut trusted = BTreeSet::new();
+        for &partition in refilled {
+            let has_lost_more = lost_again.remove(&partition);
+            if !has_lost_more {
+                trusted.insert(partition);
+            }
+        }
+
+        self.change(|untrusted| untrusted.without(&trusted), persist)?;
+        self.partly_trusted.write().retain(|partition, _| !trusted.contains(partition));
         Ok(())
     }
 
-    /// Distrusts these partitions, after `persist` has made that durable.
+    /// Distrusts the `lost` partitions, after `persist` has made that durable. `of` is the number of partitions.
     pub(in crate::store) fn remove<E>(
         &self,
         of: PartitionCount,
         lost: &[PartitionId],
         persist: impl FnOnce(&UntrustedPartitions) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut lost_again = self.changing.lock();
-        lost_again.extend(lost.iter().filter(|&&partition| !self.covers(of.tokens(partition).0)));
-        self.partly.write().retain(|partition, _| !lost.contains(partition));
-        self.change(|held| held.with(of, lost), persist)
+        let mut lost_again = self.lost_again.lock();
+
+        for &partition in lost {
+            let (first_token, _) = of.tokens(partition);
+            let is_already_untrusted = !self.covers(first_token);
+            if is_already_untrusted {
+                lost_again.insert(partition);
+            }
+        }
+
+        self.partly_trusted.write().retain(|partition, _| !lost.contains(partition));
+        self.change(|untrusted| untrusted.with(of, lost), persist)
     }
 
-    /// The caller must hold the lock on `changing`.
+    /// Changes the untrusted partitions on disk, and then in memory. The caller must hold the lock on `lost_again`.
     fn change<E>(
         &self,
         change: impl FnOnce(&UntrustedPartitions) -> UntrustedPartitions,
         persist: impl FnOnce(&UntrustedPartitions) -> Result<(), E>,
     ) -> Result<(), E> {
-        let held = self.current();
-        let changed = change(&held);
-        if changed != held {
-            persist(&changed)?;
-            // Skipped if everything was distrusted meanwhile.
-            let mut now = self.untrusted.write();
-            if *now == held {
-                self.any.store(changed != UntrustedPartitions::Nothing, Ordering::Release);
-                *now = changed;
-            }
+        let before = self.current();
+        let after = change(&before);
+        if after == before {
+            return Ok(());
+        }
+
+        persist(&after)?;
+
+        // `distrust_all` may have run during the disk write, and must not be undone.
+        let mut current = self.untrusted.write();
+        if *current == before {
+            self.any_untrusted.store(after != UntrustedPartitions::Nothing, Ordering::Release);
+            *current = after;
         }
         Ok(())
     }
 
+    /// The untrusted partitions, sorted. Empty while the number of partitions is not known.
     pub(in crate::store) fn untrusted(&self) -> Vec<PartitionId> {
         match &*self.untrusted.read() {
             UntrustedPartitions::Partitions { list, .. } => list.clone(),

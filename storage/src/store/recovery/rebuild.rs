@@ -1,7 +1,12 @@
-//! Background work after a start or after damage, page by page, while the store serves: reading engines that were moved
-//! aside, rewriting names, building Merkle trees, dropping expired values, and reaping dead rows.
+//! Schedules the store's background work, which runs page by page while the store serves. The node calls
+//! [`Recovery::rebuild`] in a loop, and each call does one step of the most urgent task that has work. [`Passes`] lists
+//! the tasks.
+//!
+//! One task is also implemented here: building the missing Merkle trees by scanning their partitions.
 
 use std::collections::BTreeMap;
+
+use rondo_ring::{PartitionCount, PartitionId};
 
 use super::name_index::NameIndexRepair;
 use super::quarantine::QuarantineReader;
@@ -29,24 +34,33 @@ pub enum Rebuild {
     Waiting,
 }
 
-/// A page that waits for the writes that began before it was read.
+/// A page of the scan for a Merkle tree. It is added to the tree once the writes that had begun when it was read are
+/// done.
 #[derive(Debug)]
 struct PendingScan {
     page: ScannedPage,
     earlier: EarlierWrites,
 }
 
-/// The progress of all background work. Requests never touch it.
+/// The progress of all background work, most urgent first. Requests never touch it.
 pub(in crate::store) struct Passes {
+    /// Merges the readable rows of damaged engines that were moved aside.
     quarantine: QuarantineReader,
+    /// Repairs damaged ranges of the names index.
     names: PagedPass<NameIndexRepair>,
+    /// Removes the rows of a bucket's ended generations.
     sweep: PagedPass<Sweep>,
-    /// The second in which troubled keys are reviewed next.
+    /// Builds missing Merkle trees.
+    tree_scan: Option<PendingScan>,
+    /// The second in which very large and undecodable rows are reviewed next.
     review_due: u64,
-    digests: Option<PendingScan>,
+    /// Adds expiries to the change feeds.
+    feed_expiries: PagedPass<NoteExpiries>,
+    /// Drops expired values.
     expiry: PagedPass<Expiry>,
+    /// Removes the rows of deleted and expired objects.
     reaping: PagedPass<Reaping>,
-    kept_expiries: PagedPass<NoteExpiries>,
+    /// Removes old entries from the change feeds.
     change_feed: PagedPass<Tidy>,
 }
 
@@ -56,11 +70,11 @@ impl Passes {
             quarantine: QuarantineReader::default(),
             names: PagedPass::new(NameIndexRepair),
             sweep: PagedPass::new(sweep),
+            tree_scan: None,
             review_due: 0,
-            digests: None,
+            feed_expiries: PagedPass::new(NoteExpiries::default()),
             expiry: PagedPass::new(Expiry::default()),
             reaping: PagedPass::new(Reaping),
-            kept_expiries: PagedPass::new(NoteExpiries::default()),
             change_feed: PagedPass::new(Tidy::default()),
         }
     }
@@ -72,57 +86,68 @@ impl Recovery<'_> {
     /// it after [`begin`](crate::store::Store::begin) until it is finished, and from time to time later.
     pub fn rebuild(&self) -> Rebuild {
         let Some(mut passes) = self.store.passes.try_lock() else { return Rebuild::Waiting };
+
         let steps: [fn(&mut Passes, &Store) -> Rebuild; _] = [
             |passes, store| passes.quarantine.step(store),
             |passes, store| passes.names.step(&store.core),
             |passes, store| passes.sweep.step(&store.core),
-            |passes, store| store.recovery().digest_step(&mut passes.digests),
+            |passes, store| store.recovery().tree_step(&mut passes.tree_scan),
             |passes, store| store.recovery().review_step(&mut passes.review_due),
-            |passes, store| passes.kept_expiries.step(&store.core),
+            |passes, store| passes.feed_expiries.step(&store.core),
             |passes, store| passes.expiry.step(&store.core),
             |passes, store| passes.reaping.step(&store.core),
             |passes, store| passes.change_feed.step(&store.core),
         ];
-        let mut results = steps.iter().map(|step| step(&mut passes, self.store));
-        results.find(|result| *result != Rebuild::Finished).unwrap_or(Rebuild::Finished)
+
+        // A task gets its turn only if all earlier tasks have nothing to do.
+        for step in steps {
+            let result = step(&mut passes, self.store);
+            if result != Rebuild::Finished {
+                return result;
+            }
+        }
+        Rebuild::Finished
     }
 
-    fn digest_step(&self, waiting: &mut Option<PendingScan>) -> Rebuild {
+    /// Takes one step towards complete Merkle trees.
+    fn tree_step(&self, pending: &mut Option<PendingScan>) -> Rebuild {
         let Some(serving) = self.core.serving.get() else { return Rebuild::Waiting };
-        if self.core.lifecycle.as_ref().is_some_and(|lifecycle| lifecycle.flushed_trees.replay_step(&serving.trees)) {
+
+        // Trees that were restored from the engine's last flush first catch up with the writes since that flush.
+        if let Some(lifecycle) = &self.core.lifecycle
+            && lifecycle.flushed_trees.replay_step(&serving.trees)
+        {
             return Rebuild::Advanced;
         }
-        if waiting.is_none() {
-            let now = self.core.clock.seconds();
-            let Some((partition, after)) = serving.trees.begin_page(now) else { return Rebuild::Finished };
-            let Some(page) = self.read_page(serving.trees.partitions(), partition, &after) else {
-                serving.trees.fail(partition, now);
-                return Rebuild::Advanced;
-            };
-            *waiting = Some(PendingScan { page, earlier: self.core.writes.in_flight.earlier() });
-        }
-        match waiting.take() {
-            Some(ready) if self.core.writes.in_flight.are_done(ready.earlier) => {
-                serving.trees.count_page(ready.page);
-                Rebuild::Advanced
+
+        let scan = match pending.take() {
+            Some(scan) => scan,
+            None => {
+                let now = self.core.clock.seconds();
+                let Some((partition, after)) = serving.trees.begin_page(now) else { return Rebuild::Finished };
+                let Some(page) = self.read_page(serving.trees.partitions(), partition, &after) else {
+                    serving.trees.fail(partition, now);
+                    return Rebuild::Advanced;
+                };
+                PendingScan { page, earlier: self.core.writes.in_flight.earlier() }
             }
-            unready => {
-                *waiting = unready;
-                Rebuild::Waiting
-            }
+        };
+
+        if !self.core.writes.in_flight.are_done(scan.earlier) {
+            *pending = Some(scan);
+            return Rebuild::Waiting;
         }
+        serving.trees.count_page(scan.page);
+        Rebuild::Advanced
     }
 
-    /// Reads a page of rows. `None` if the engine cannot read it. A damaged envelope is left out. The tree then differs
-    /// from those of the other replicas, so anti-entropy repairs the row.
-    fn read_page(
-        &self,
-        partitions: rondo_ring::PartitionCount,
-        partition: rondo_ring::PartitionId,
-        after: &[u8],
-    ) -> Option<ScannedPage> {
-        let (first, last) = partitions.tokens(partition);
-        let (from, to) = scan::bounds(first, last, Some(after).filter(|after| !after.is_empty()));
+    /// Reads the digests of the partition's rows that follow the row `after`, which is empty for the first page.
+    /// Returns `None` if the engine cannot read them.
+    fn read_page(&self, partitions: PartitionCount, partition: PartitionId, after: &[u8]) -> Option<ScannedPage> {
+        let (first_token, last_token) = partitions.tokens(partition);
+        let after = if after.is_empty() { None } else { Some(after) };
+        let (from, to) = scan::bounds(first_token, last_token, after);
+
         let rows = match self.core.engine.scan_summaries(&from, to.as_deref(), PAGE_ROWS) {
             Ok(rows) => rows,
             Err(error) => {
@@ -131,26 +156,32 @@ impl Recovery<'_> {
             }
         };
         let upto = rows.last().map(|(row, _)| row.clone());
-        let mut counters: BTreeMap<ActorId, u64> = BTreeMap::new();
-        let digest = |(row, scanned): (_, _)| match Summary::of(&scanned) {
-            Some(summary) => {
-                for (actor, counter) in summary.counters {
-                    let highest = counters.entry(actor).or_default();
-                    *highest = counter.max(*highest);
-                }
-                match summary.content {
-                    Content::Nothing => self.core.add_dead_row(&row),
-                    Content::Value => {}
-                    Content::Intent => self.core.add_entry(intent_row(&row)),
-                }
-                Some((row, summary.digest))
-            }
-            None => {
+
+        let mut digests = Vec::with_capacity(rows.len());
+        let mut highest_counters: BTreeMap<ActorId, u64> = BTreeMap::new();
+        for (row, scanned) in rows {
+            // A damaged envelope is left out. The tree then differs from those of the other replicas, so anti-entropy
+            // repairs the row.
+            let Some(summary) = Summary::of(&scanned) else {
                 self.core.counters.note_damage();
-                None
+                continue;
+            };
+
+            for (actor, counter) in summary.counters {
+                let highest = highest_counters.entry(actor).or_default();
+                *highest = counter.max(*highest);
             }
-        };
-        let rows = rows.into_iter().filter_map(digest).collect();
-        Some(ScannedPage { partition, rows, counters: counters.into_iter().collect(), upto })
+
+            // The scan also restores missing entries in the indexes of dead rows and of transaction intents.
+            match summary.content {
+                Content::Nothing => self.core.add_dead_row(&row),
+                Content::Value => {}
+                Content::Intent => self.core.add_entry(intent_row(&row)),
+            }
+
+            digests.push((row, summary.digest));
+        }
+
+        Some(ScannedPage { partition, rows: digests, counters: highest_counters.into_iter().collect(), upto })
     }
 }

@@ -1,10 +1,14 @@
-//! Keys that need a client's write: their siblings are very large, or their row could not be decoded.
+//! Tracks the *troubled* keys, which the node reports to operators because they need a client's write: their siblings
+//! are very large, or their row could not be decoded.
 //!
-//! Each has a mark in [`Keyspace::Meta`] with the digest of its row. The mark goes once the row has changed. A row that
-//! was stored under a higher limit gets its mark after it is next read.
+//! Each troubled key has a *mark* in [`Keyspace::Meta`]. The mark of a large row holds the row's digest, and is written
+//! together with the row. A row that was stored under a higher size limit gets its mark after it is next read.
 //!
-//! A row that cannot be decoded would hold up every move and backup of its partition. So it is set aside, and the partition is
-//! refilled as after any other damage.
+//! A row that cannot be decoded would hold up every move and backup of its partition. So it is *set aside*: its bytes
+//! move to [`Keyspace::Meta`], and the key gets an empty mark. The partition is refilled as after any other damage.
+//!
+//! Reads only note such rows in memory. A background *review* every few seconds does the writing. It also removes the
+//! marks of rows that have changed, and publishes the keys that remain.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -23,14 +27,15 @@ use crate::store::rows::sibling_sizes::SiblingLimits;
 use crate::store::write::{Cause, QueuedRow, StoredState};
 use crate::store::{IoMode, Rebuild, Recovery, StoreError};
 
-/// The beginning of the marks. The row key of the object follows.
+/// The prefix of the marks. The row key of the object follows.
 const MARK: &[u8] = b"troubled/";
+/// The first key after the marks.
 const MARKS_END: &[u8] = b"troubled0";
-/// The same for the bytes of a row that was set aside.
+/// The prefix under which the bytes of an undecodable row are kept. The row key of the object follows.
 const ASIDE: &[u8] = b"aside/";
-/// At most this many keys are named or set aside. If more rows cannot be decoded, the program may be at fault.
+/// At most this many keys are reported or set aside. If more rows cannot be decoded, the program may be at fault.
 const KEYS_MAX: usize = 64;
-/// Even a good disk takes a while for a row above this size.
+/// A row above this size is *bulky*: even a good disk takes a while for it.
 const BULKY_BYTES: usize = 8 << 20;
 /// The pause between two reviews of the marks.
 const PAUSE_SECONDS: u64 = 5;
@@ -44,6 +49,7 @@ pub enum KeyTrouble {
     Undecodable,
 }
 
+/// What the store knows of troubled and bulky keys in memory.
 #[derive(Default)]
 pub(in crate::store) struct TroubledKeys {
     /// The marked keys at the last review.
@@ -52,7 +58,8 @@ pub(in crate::store) struct TroubledKeys {
     undecodable: Mutex<BTreeSet<Bytes>>,
     /// The large rows that were read since the last review. They may lack a mark.
     large: Mutex<BTreeSet<Bytes>>,
-    /// The last bulky rows that requests have read, and those for whose writes much JSON had to be read.
+    /// The tokens of the last bulky rows that requests have read, and of rows whose writes had to parse much JSON. The
+    /// most recent comes first.
     bulky: Mutex<VecDeque<Token>>,
 }
 
@@ -78,10 +85,12 @@ impl TroubledKeys {
         }
     }
 
-    /// Also logs each key that has become large since the last review.
+    /// Replaces the list of marked keys, and logs each key that has become large since the last review.
     fn publish(&self, engine: &dyn Engine, marked: Vec<(Key, KeyTrouble)>) {
         let before = std::mem::replace(&mut *self.marked.lock(), marked.clone());
-        for entry @ (key, trouble) in &marked {
+
+        for entry in &marked {
+            let (key, trouble) = entry;
             if *trouble == KeyTrouble::Large && !before.contains(entry) {
                 tracing::warn!(
                     bucket = key.bucket(),
@@ -101,12 +110,16 @@ fn keep_for_review(rows: &Mutex<BTreeSet<Bytes>>, row: &[u8]) {
     }
 }
 
-/// The mark of a large row with this digest, or of one that is set aside.
+/// The write that marks a large row with this digest. Without a digest, it marks a row that is set aside.
 pub(in crate::store) fn mark(row: &[u8], digest: Option<u64>) -> Write {
-    entry(MARK, row, Some(digest.into_iter().flat_map(u64::to_le_bytes).collect()))
+    let value = match digest {
+        Some(digest) => Bytes::copy_from_slice(&digest.to_le_bytes()),
+        None => Bytes::new(),
+    };
+    meta_write(MARK, row, Some(value))
 }
 
-fn entry(prefix: &[u8], row: &[u8], value: Option<Bytes>) -> Write {
+fn meta_write(prefix: &[u8], row: &[u8], value: Option<Bytes>) -> Write {
     Write { keyspace: Keyspace::Meta, key: [prefix, row].concat().into(), value }
 }
 
@@ -138,92 +151,135 @@ impl Recovery<'_> {
     }
 
     fn review(&self) -> Result<(), StoreError> {
-        let large = std::mem::take(&mut *self.core.recovery.troubled.large.lock());
-        for key in large.into_iter().flat_map(Key::from_row) {
+        let troubled = &self.core.recovery.troubled;
+
+        let large_rows = std::mem::take(&mut *troubled.large.lock());
+        for key in large_rows.into_iter().flat_map(Key::from_row) {
             self.mark_if_large(&key)?;
         }
 
+        let marked = self.review_marks()?;
+        let room = KEYS_MAX - marked.len();
+        troubled.publish(&*self.core.engine, marked);
+
+        let undecodable_rows = std::mem::take(&mut *troubled.undecodable.lock());
+        for key in undecodable_rows.into_iter().flat_map(Key::from_row).take(room) {
+            self.set_aside(&key)?;
+        }
+        Ok(())
+    }
+
+    /// Goes through the first marks, removes the outdated ones, and returns the keys of the others.
+    fn review_marks(&self) -> Result<Vec<(Key, KeyTrouble)>, StoreError> {
         let mut marked = Vec::new();
-        for (mark, value) in self.core.engine.scan(Keyspace::Meta, MARK, Some(MARKS_END), KEYS_MAX)? {
-            let Ok(key) = Key::from_row(Bytes::copy_from_slice(&mark[MARK.len()..])) else { continue };
+        for (mark, digest) in self.core.engine.scan(Keyspace::Meta, MARK, Some(MARKS_END), KEYS_MAX)? {
+            let row = Bytes::copy_from_slice(&mark[MARK.len()..]);
+            let Ok(key) = Key::from_row(row) else { continue };
+
             if self.keep_or_unmark(&key)? {
-                marked.push((key, if value.is_empty() { KeyTrouble::Undecodable } else { KeyTrouble::Large }));
+                let trouble = if digest.is_empty() { KeyTrouble::Undecodable } else { KeyTrouble::Large };
+                marked.push((key, trouble));
             }
         }
-        let room = KEYS_MAX - marked.len();
-        self.core.recovery.troubled.publish(&*self.core.engine, marked);
-
-        let rows = std::mem::take(&mut *self.core.recovery.troubled.undecodable.lock());
-        rows.into_iter().flat_map(Key::from_row).take(room).try_for_each(|key| self.set_aside(&key))
+        Ok(marked)
     }
 
     fn mark_if_large(&self, key: &Key) -> Result<(), StoreError> {
         let access = self.core.access(key, Epoch::ANY, IoMode::Blocking)?;
 
-        // A client may have resolved the siblings since they were read. A queued write brings its own mark.
+        // A queued write brings its own mark.
         let is_queued = access.stripe.latest(key, access.session.generation).is_some();
-        if is_queued || !self.core.siblings.were_large(key) || !self.is_large(key) {
+        if is_queued {
+            return Ok(());
+        }
+
+        // A client may have resolved the siblings since they were read.
+        if !self.core.siblings.were_large(key) || !self.is_large(key) {
             return Ok(());
         }
 
         let Some(digest) = stored_digest(&*self.core.engine, key)? else { return Ok(()) };
         let mark = mark(key.row(), Some(digest));
-        if self.core.engine.get(Keyspace::Meta, &mark.key)? == mark.value {
+        let is_marked = self.core.engine.get(Keyspace::Meta, &mark.key)? == mark.value;
+        if is_marked {
             return Ok(());
         }
         self.core.write_entries(SmallVec::from([mark]), access.session.generation, Durability::Interval)
     }
 
+    /// Whether the key's row is above the limit. A row of unknown size counts as large.
     fn is_large(&self, key: &Key) -> bool {
-        self.core
-            .engine
-            .size(key.row(), Head::bytes_in)
-            .is_none_or(|bytes| bytes > self.core.siblings.large_key_bytes())
+        let row_bytes = self.core.engine.size(key.row(), Head::bytes_in);
+        row_bytes.is_none_or(|bytes| bytes > self.core.siblings.large_key_bytes())
     }
 
-    /// Removes the mark if the row has changed, belongs to other nodes, or is within a limit that was raised. Returns whether
-    /// it stays.
+    /// Removes the mark if the row has changed, belongs to other nodes, or is within a limit that was raised. Returns
+    /// whether the mark stays.
     fn keep_or_unmark(&self, key: &Key) -> Result<bool, StoreError> {
         let serving = self.core.serving()?;
-        let (access, row) = (self.core.access(key, Epoch::ANY, IoMode::Blocking)?, key.row());
-        if access.stripe.latest(key, access.session.generation).is_some() {
+        let access = self.core.access(key, Epoch::ANY, IoMode::Blocking)?;
+        let row = key.row();
+
+        // The engine does not show a queued write yet, so the decision is left to the next review.
+        let is_queued = access.stripe.latest(key, access.session.generation).is_some();
+        if is_queued {
             return Ok(true);
         }
+
+        // A key without a digest has no row, because it was set aside. It is of interest while this node is its
+        // replica.
         let digest = stored_digest(&*self.core.engine, key)?;
-        let (present, partition) = (mark(row, digest), serving.trees.partitions().partition_of(key.token()));
-        let is_here = digest.is_some() || serving.stable.owns(partition, key.bucket());
-        let is_troubled = digest.is_none() || self.is_large(key);
-        if is_here && is_troubled && self.core.engine.get(Keyspace::Meta, &present.key)? == present.value {
+        let partition = serving.trees.partitions().partition_of(key.token());
+        let is_troubled = match digest {
+            Some(_) => self.is_large(key),
+            None => serving.stable.owns(partition, key.bucket()),
+        };
+
+        // If the stored mark differs from the one that the row would get now, the row has changed.
+        let expected = mark(row, digest);
+        if is_troubled && self.core.engine.get(Keyspace::Meta, &expected.key)? == expected.value {
             return Ok(true);
         }
-        let removals = SmallVec::from([entry(MARK, row, None), entry(ASIDE, row, None)]);
-        self.core.write_entries(removals, access.session.generation, Durability::Interval).map(|()| false)
+
+        let removals = SmallVec::from([meta_write(MARK, row, None), meta_write(ASIDE, row, None)]);
+        self.core.write_entries(removals, access.session.generation, Durability::Interval)?;
+        Ok(false)
     }
 
+    /// Moves a row that still cannot be decoded out of the objects, and marks its key.
     fn set_aside(&self, key: &Key) -> Result<(), StoreError> {
         let access = self.core.access(key, Epoch::ANY, IoMode::Blocking)?;
         let StoredState::Unreadable = self.core.stored_state(&access, key, IoMode::Blocking)? else { return Ok(()) };
-        let aside = entry(ASIDE, key.row(), self.core.engine.get(Keyspace::Objects, key.row())?);
+        let row_bytes = self.core.engine.get(Keyspace::Objects, key.row())?;
+
         tracing::error!(
             ?key,
             "a row cannot be decoded: it is set aside, and the other replicas will refill its partition"
         );
         self.core.record_lost_row(key)?;
-        // If this write fails, the removal fails too (E6).
-        self.core.write_entries(
-            SmallVec::from([mark(key.row(), None), aside]),
-            access.session.generation,
-            Durability::Interval,
-        )?;
-        let (replaced, durability, index) = (ReplacedRow::Unreadable, Durability::Fsync, IndexChange::default());
-        let (object, hints, cause) = (Bytes::new(), SmallVec::new(), Cause::Upkeep);
-        self.core.commit(access, key, QueuedRow { replaced, object, durability, hints, index, cause }, Box::new(drop))
+
+        // The copy is queued before the removal. If it fails, the engine fails the removal too (E6).
+        let writes = SmallVec::from([mark(key.row(), None), meta_write(ASIDE, key.row(), row_bytes)]);
+        self.core.write_entries(writes, access.session.generation, Durability::Interval)?;
+
+        let removal = QueuedRow {
+            replaced: ReplacedRow::Unreadable,
+            object: Bytes::new(),
+            durability: Durability::Fsync,
+            hints: SmallVec::new(),
+            index: IndexChange::default(),
+            cause: Cause::Upkeep,
+        };
+        self.core.commit(access, key, removal, Box::new(drop))
     }
 }
 
-/// Reads no large value.
+/// The digest of the key's row. It scans for the row's summary, because a `get` would read the large value too.
 fn stored_digest(engine: &dyn Engine, key: &Key) -> Result<Option<u64>, StoreError> {
     let row = key.row();
-    let found = engine.scan_summaries(row, Some(&[row, &[0][..]].concat()), 1)?;
-    Ok(found.first().and_then(|(_, scanned)| Summary::of(scanned)).map(|summary| summary.digest))
+    let next_row = [row, &[0][..]].concat();
+    let rows = engine.scan_summaries(row, Some(&next_row), 1)?;
+
+    let Some((_, scanned)) = rows.first() else { return Ok(None) };
+    Ok(Summary::of(scanned).map(|summary| summary.digest))
 }
