@@ -1,4 +1,10 @@
-//! What the store knows of buckets.
+//! What the store knows of buckets. The node passes the bucket properties that concern storage to the store as *rules*,
+//! whenever the catalogue changes.
+//!
+//! - [`generations`] defines the rules, and checks each write against them.
+//! - [`late_writes`] keeps values that were written for a bucket's previous mode.
+//! - [`sizes`] tracks the sizes of the buckets with a quota.
+//! - [`bucket_names`] and [`deleted_keys`] list the buckets on this disk, and the deleted keys of a bucket.
 
 pub(super) mod bucket_names;
 pub(super) mod deleted_keys;
@@ -16,7 +22,7 @@ use crate::engine::Engine;
 use generations::BucketRules;
 use sizes::SizeTable;
 
-/// The rules of the buckets, and the accounts that some rules need: one for change feeds, and one for quotas.
+/// The rules of the buckets, and the bookkeeping that some rules need: for change feeds, and for quotas.
 pub(super) struct BucketState {
     rules: ArcSwap<BucketRules>,
     /// The stamps and gaps of the change feeds.
@@ -25,7 +31,7 @@ pub(super) struct BucketState {
 }
 
 impl BucketState {
-    /// Reads the accounts from the engine. No rule is known until [`replace_rules`](Self::replace_rules).
+    /// Reads the bookkeeping from the engine. No rule is known until [`replace_rules`](Self::replace_rules).
     pub(super) fn load(engine: &dyn Engine, clock: &dyn WallClock) -> Self {
         let ledger = Ledger::load(engine, clock);
         let sizes = SizeTable::load(engine, clock.now_us());

@@ -1,35 +1,53 @@
-//! The buckets that hold values, from the names index. Deleted keys have no name.
+//! Lists the buckets that have values on this disk, and the keys of a small bucket.
+//!
+//! Both come from the names index, which has one row for each key with a value: the bucket's name, a zero byte and the
+//! key. Deleted keys have no row there.
 
 use crate::Key;
 use crate::engine::{EngineError, Keyspace, Rows};
 use crate::store::{Buckets, StoreError};
 
-/// The rows below this byte are no names, but entries of indexes and the like.
+/// The rows that begin with a lower byte are not names, but entries of secondary indexes and the like.
 const BUCKETS_BEGIN: u8 = b' ';
 
 impl Buckets<'_> {
-    /// Returns the names of up to `count_max` buckets after `after`, in byte order. They have keys with a value on this
-    /// disk. The cost is one seek for each bucket, not for each key. Keys that were deleted lately take time as well.
-    /// Waits for the disk.
+    /// Returns the names of up to `count_max` buckets that have values on this disk, in byte order, beginning after
+    /// `after`. The cost is one seek for each bucket, not for each key. Recently deleted keys add to it. Waits for the
+    /// disk.
     pub fn names(&self, after: Option<&str>, count_max: usize) -> Result<Vec<String>, StoreError> {
-        let mut from = after.map_or_else(|| vec![BUCKETS_BEGIN], |bucket| end_of(bucket.as_bytes()));
-        let mut names = Vec::new();
-        while names.len() < count_max {
-            let first = self.scan(&from, None, 1)?;
-            let Some(bucket) = first.first().and_then(|(name, _)| name.split(|&byte| byte == 0).next()) else { break };
+        let mut from = match after {
+            Some(bucket) => end_of(bucket.as_bytes()),
+            None => vec![BUCKETS_BEGIN],
+        };
+
+        // Each step reads the first name of a bucket, and skips the rest of that bucket.
+        let mut buckets = Vec::new();
+        while buckets.len() < count_max {
+            let rows = self.scan(&from, None, 1)?;
+            let Some((name, _)) = rows.first() else { break };
+            let Some(bucket) = name.split(|&byte| byte == 0).next() else { break };
+
             from = end_of(bucket);
-            names.extend(std::str::from_utf8(bucket).map(str::to_owned));
+            if let Ok(bucket) = std::str::from_utf8(bucket) {
+                buckets.push(bucket.to_owned());
+            }
         }
-        Ok(names)
+        Ok(buckets)
     }
 
     /// Returns the keys of a small bucket that have a value on this disk, even if that has expired. `None` if there are
     /// more than `count_max`. Waits for the disk.
     pub fn keys_of_small_bucket(&self, bucket: &str, count_max: usize) -> Result<Option<Vec<Key>>, StoreError> {
-        let (from, to) = ([bucket.as_bytes(), &[0]].concat(), end_of(bucket.as_bytes()));
-        let names = self.scan(&from, Some(&to), count_max + 1)?;
-        let key = |name: &[u8]| Key::new(bucket, std::str::from_utf8(&name[from.len()..]).ok()?).ok();
-        Ok((names.len() <= count_max).then(|| names.iter().filter_map(|(name, _)| key(name)).collect()))
+        let prefix = [bucket.as_bytes(), &[0]].concat();
+        let end = end_of(bucket.as_bytes());
+
+        let names = self.scan(&prefix, Some(&end), count_max + 1)?;
+        if names.len() > count_max {
+            return Ok(None);
+        }
+
+        let key_of = |name: &[u8]| Key::new(bucket, std::str::from_utf8(&name[prefix.len()..]).ok()?).ok();
+        Ok(Some(names.iter().filter_map(|(name, _)| key_of(name)).collect()))
     }
 
     fn scan(&self, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Rows, StoreError> {

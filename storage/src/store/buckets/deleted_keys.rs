@@ -1,10 +1,13 @@
-//! Finds the deleted keys of a bucket that still recognise a retry. No listing has them, because they have no name.
+//! Finds the deleted keys of a bucket whose receipts are still needed to recognise a retry. The conversion of a bucket
+//! has to copy these receipts, but no listing shows deleted keys. So they are taken from the index of *dead* rows,
+//! which names the rows without a value, in all buckets, until they are reaped.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::Key;
 use crate::engine::Keyspace;
+use crate::store::reclaim::reap::AFTER_ALL_TOKENS;
 use crate::store::rows::index::{dead_row, row_of_dead};
 use crate::store::rows::prefetch::prefetch;
 use crate::store::{Buckets, RowPart, StoreError, Stored};
@@ -23,20 +26,23 @@ pub struct DeletedKeys {
 }
 
 impl Buckets<'_> {
-    /// Returns the next keys without a value that had a receipt within its window at this time, in µs since 1970. A key that
-    /// cannot be read here is included, because other replicas may know it. Waits for the disk.
+    /// Returns the next keys without a value whose last requests could still be retried at `at_us`, in µs since 1970. A
+    /// key that cannot be read here is included, because other replicas may know it. Waits for the disk.
     pub fn deleted_keys(&self, bucket: &str, after: Option<&[u8]>, at_us: u64) -> Result<DeletedKeys, StoreError> {
         let store = self.core;
-        let from = dead_row(&after.map_or_else(Vec::new, |row| [row, &[0]].concat()));
-        // This is above every token.
-        let to = dead_row(&[u8::MAX; 9]);
+        let from = match after {
+            // This is the smallest key after the row.
+            Some(row) => dead_row(&[row, &[0]].concat()),
+            None => dead_row(&[]),
+        };
+        let to = dead_row(&AFTER_ALL_TOKENS);
 
         let entries = store.engine.scan(Keyspace::Meta, &from, Some(&to), EXAMINED_MAX);
         let entries = entries.map_err(|error| store.counters.damaged_or(error))?;
-        let dead = Vec::from_iter(entries.iter().map(|(entry, _)| row_of_dead(entry)));
-        let through = dead.last().cloned();
+        let dead_rows = Vec::from_iter(entries.iter().map(|(entry, _)| row_of_dead(entry)));
+        let through = dead_rows.last().cloned();
 
-        let mut keys = Vec::from_iter(dead.into_iter().filter_map(|row| Key::from_row(row).ok()));
+        let mut keys = Vec::from_iter(dead_rows.into_iter().filter_map(|row| Key::from_row(row).ok()));
         keys.retain(|key| key.bucket() == bucket);
 
         prefetch(&*store.engine, keys.iter().map(Key::row), RowPart::Whole);

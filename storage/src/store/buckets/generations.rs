@@ -1,7 +1,14 @@
-//! The generation and the mode of each bucket, and the one place in which writes are compared with them (S10).
+//! Checks every write against its bucket's mode and generation.
 //!
-//! As with the [fences](crate::store::partitions::fence) of partitions, a write is compared after it is counted as in flight. So once the
-//! earlier writes are done, a bucket that is fenced acknowledges nothing new.
+//! A bucket's *mode* is how it stores values: for example as eventual objects, or as linearizable registers. Each
+//! change of the mode begins a new generation, and each object records the generation in which it was written. Only
+//! objects of the present generation are written and read (S10). The node passes this information to the store as a
+//! [`BucketRule`]. A write calls [`StoreCore::admit`], which locks the key and checks the write against a snapshot of
+//! the rule, the [`Gate`].
+//!
+//! Before its mode changes, a bucket is *fenced*, and refuses the writes of requests. As with the
+//! [fences](crate::store::partitions::fence) of partitions, a write is checked only after it has been counted as in
+//! flight. So once the writes that were in flight are done, a fenced bucket acknowledges nothing new.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -32,23 +39,24 @@ pub struct BucketRule {
     pub registers: Option<ReplicationFactor>,
     /// Whether its values are documents.
     pub holds_documents: bool,
-    /// Whether requests may not write, because a node is finding out whether the bucket is empty.
+    /// Whether requests may not write, because a node is finding out whether the bucket is empty, or is converting it.
     pub is_fenced: bool,
-    /// How long its changes are kept for watches.
+    /// How long its change feed retains a change. `None` if it has no change feed.
     pub keep_changes: Option<Ttl>,
-    /// Since when they are kept.
+    /// When its change feed began.
     pub feed_start: FeedStart,
     /// How far its conversion has come, if there is one.
     pub conversion: Option<ConversionStep>,
     /// When its last conversion ended, in µs since 1970. 0 if it was never converted.
     pub converted_us: u64,
-    /// When a conversion to a higher N closed it, in µs since 1970. The new replicas have never had the receipts from before.
+    /// When a conversion to a higher N closed it for writes, in µs since 1970. The new replicas have never had the
+    /// receipts from before that time.
     pub widened_us: u64,
     /// The lowest round in which its registers may be written.
     pub first_round: Round,
 }
 
-/// The steps in which a bucket with data gets another kind (docs/decisions/0120-converting-a-bucket.md).
+/// The steps in which a bucket that has data is converted to another mode (docs/decisions/0120-converting-a-bucket.md).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ConversionStep {
@@ -97,6 +105,7 @@ pub(in crate::store) enum Writer {
 #[derive(Clone, Copy, Debug)]
 pub(in crate::store) struct Gate {
     pub(in crate::store) rule: BucketRule,
+    /// See [`BucketRules::are_decided`].
     is_decided: bool,
 }
 
@@ -109,29 +118,45 @@ impl Gate {
         self.rule.holds_documents
     }
 
-    /// Refuses a write that was meant for another mode or generation. `sent`: that of an object from another node.
+    /// Refuses a write that was meant for another mode or generation. If the write brings an object from another node,
+    /// `sent` is the generation of that object.
     pub(in crate::store) fn check(self, writer: Writer, sent: Option<Generation>) -> Result<(), StoreError> {
-        let BucketRule { generation, registers, is_fenced, .. } = self.rule;
-        let is_open =
-            (!is_fenced || mutant("ignores the fence of a bucket")) && sent.is_none_or(|sent| sent == generation);
-        let is_allowed = match writer {
-            Writer::Eventual => is_open && registers.is_none(),
-            Writer::Leader(n) => is_open && (registers == Some(n) || !self.is_decided),
-            Writer::Background => sent <= Some(generation),
-        };
-        if is_allowed || !is_fenced && mutant("takes writes of other modes") {
+        if self.allows(writer, sent) {
             return Ok(());
         }
+
+        let takes_other_modes = mutant("takes writes of other modes");
+        if takes_other_modes && !self.rule.is_fenced {
+            return Ok(());
+        }
+
         reached("writes of other generations refused");
         Err(StoreError::OtherGeneration)
     }
 
-    /// Refuses a plain value for a bucket of documents, and the reverse.
-    pub(in crate::store) fn check_kind(self, change: &crate::store::Change) -> Result<(), StoreError> {
-        if change.edit.is_some() == self.rule.holds_documents { Ok(()) } else { Err(StoreError::OtherGeneration) }
+    fn allows(self, writer: Writer, sent: Option<Generation>) -> bool {
+        let BucketRule { generation, registers, mut is_fenced, .. } = self.rule;
+        if mutant("ignores the fence of a bucket") {
+            is_fenced = false;
+        }
+        let is_open = !is_fenced && sent.is_none_or(|sent| sent == generation);
+
+        match writer {
+            Writer::Eventual => is_open && registers.is_none(),
+            // Until the rules are decided, any bucket may be linearizable on the other nodes.
+            Writer::Leader(n) => is_open && (registers == Some(n) || !self.is_decided),
+            // Background work passes the fence. It may bring an ended generation, whose values become late writes.
+            Writer::Background => sent.is_none_or(|sent| sent <= generation),
+        }
     }
 
-    /// Refuses the write of a client during a conversion, and that of a conversion at any other time.
+    /// Refuses a plain value for a bucket of documents, and the reverse.
+    pub(in crate::store) fn check_kind(self, change: &crate::store::Change) -> Result<(), StoreError> {
+        let writes_document = change.edit.is_some();
+        if writes_document == self.rule.holds_documents { Ok(()) } else { Err(StoreError::OtherGeneration) }
+    }
+
+    /// Refuses a client's write during a conversion, and a conversion's write at any other time.
     pub(in crate::store) fn check_author(self, metadata: &Metadata) -> Result<(), StoreError> {
         let is_allowed = match self.rule.conversion {
             Some(ConversionStep::Draining | ConversionStep::Copying) => false,
@@ -141,16 +166,22 @@ impl Gate {
         if is_allowed { Ok(()) } else { Err(StoreError::OtherGeneration) }
     }
 
-    /// Whether the object is from before the last change of the mode. Below cluster version 7, such a change began no
-    /// generation.
+    /// Whether the object is from before the last change of the bucket's mode.
     pub(in crate::store) fn has_ended(self, object: &Object) -> bool {
-        let has_other_mode = self.is_decided && self.rule.registers.is_some() && !self.is_register(object);
-        object.generation < self.rule.generation || object.generation == Generation::FIRST && has_other_mode
+        if object.generation < self.rule.generation {
+            return true;
+        }
+
+        // Below cluster version 7, a change of the mode began no generation. An object from before such a change is
+        // recognised because its bucket is linearizable and it is not a register.
+        let is_linearizable = self.is_decided && self.rule.registers.is_some();
+        object.generation == Generation::FIRST && is_linearizable && !self.is_register(object)
     }
 
     /// Whether only a leader may change the object. In an eventual bucket, a former register is an ordinary object.
     pub(in crate::store) fn is_register(self, object: &Object) -> bool {
-        (self.rule.registers.is_some() || !self.is_decided) && object.context.highest(ActorId::REGISTER) > 0
+        let may_be_linearizable = self.rule.registers.is_some() || !self.is_decided;
+        may_be_linearizable && object.context.highest(ActorId::REGISTER) > 0
     }
 }
 
@@ -163,16 +194,27 @@ impl BucketState {
 }
 
 impl Buckets<'_> {
-    /// Puts the rules of the buckets into force. They hold for all writes after [`earlier_writes`](crate::store::Store::earlier_writes).
+    /// Puts the rules of the buckets into force. Writes that have already begun may still follow the old rules; wait
+    /// for them with [`earlier_writes`](crate::store::Store::earlier_writes).
     pub fn follow(&self, rules: BucketRules) {
         let rules = Arc::new(rules);
-        let before = self.core.buckets.replace_rules(&*self.core.engine, &rules);
-        let mode = |rule: &BucketRule| (rule.generation, rule.registers);
-        for (bucket, rule) in rules.by_bucket.iter().filter(|_| rules.are_decided) {
-            let earlier = before.by_bucket.get(bucket).filter(|_| before.are_decided).copied().unwrap_or_default();
-            if mode(&earlier) != mode(rule) {
+        let old_rules = self.core.buckets.replace_rules(&*self.core.engine, &rules);
+
+        // No row is removed because of rules that the voters have not decided.
+        if !rules.are_decided {
+            return;
+        }
+
+        for (bucket, rule) in &rules.by_bucket {
+            let old_rule = match old_rules.by_bucket.get(bucket) {
+                Some(old_rule) if old_rules.are_decided => *old_rule,
+                _ => BucketRule::default(),
+            };
+
+            let has_mode_changed = old_rule.generation != rule.generation || old_rule.registers != rule.registers;
+            if has_mode_changed {
                 self.sweep.request(bucket);
-                if earlier.registers.is_some() {
+                if old_rule.registers.is_some() {
                     self.core.registers.forget_latest_versions();
                 }
             }
@@ -189,13 +231,18 @@ impl Buckets<'_> {
         self.core.buckets.gate(bucket).rule
     }
 
-    /// Whether an eventual request may write this envelope. If not, only a merge without a plan takes it.
+    /// Whether a hint with this envelope can be merged like the write of an eventual request. If not, the caller merges
+    /// it as background work, with [`Epoch::ANY`], or else the hint would be refused for ever.
     pub fn is_open_for(&self, key: &Key, envelope: &[u8]) -> bool {
         let gate = self.core.buckets.gate(key.bucket());
 
-        // A conversion waits for the hints of its bucket, so they must pass its fence.
-        let is_being_copied = gate.rule.conversion == Some(ConversionStep::Copying);
-        !is_being_copied && gate.rule.registers.is_none() && Generation::of(envelope) >= gate.generation()
+        // A conversion waits for the hints of its bucket, so they must pass its fence, as only background work does.
+        if gate.rule.conversion == Some(ConversionStep::Copying) {
+            return false;
+        }
+
+        let is_eventual = gate.rule.registers.is_none();
+        is_eventual && Generation::of(envelope) >= gate.generation()
     }
 }
 
@@ -228,11 +275,13 @@ impl StoreCore {
         loop {
             let access = self.access(key, planned, mode)?;
             access.gate.check(writer, sent)?;
+
             match self.stored_state_for(&access, key, old_values, mode)? {
+                // The removal releases the key's lock, so the loop takes it again and reads the new state.
                 StoredState::Found { envelope, object, .. } if access.gate.has_ended(&object) => {
                     self.remove_ended(access, key, &envelope, &object)?;
                 }
-                // This node has lost its catalogue, and has yet to fetch it again.
+                // The row is newer than the rule: this node has lost its catalogue, and has yet to fetch it again.
                 StoredState::Found { object, .. } if object.generation > access.gate.generation() => {
                     return Err(StoreError::OtherGeneration);
                 }
@@ -241,6 +290,7 @@ impl StoreCore {
         }
     }
 
+    /// Removes a row of an ended generation.
     fn remove_ended(
         self: &Arc<Self>,
         access: KeyAccess<'_>,
@@ -248,12 +298,19 @@ impl StoreCore {
         envelope: &Bytes,
         object: &Object,
     ) -> Result<(), StoreError> {
-        // If this write fails, the removal fails too (E6).
+        // Both writes are queued before the removal. If either fails, the engine fails the removal too (E6).
         self.keep_late_write(&access, key, object, Box::new(|_| ()))?;
         self.note_removal(&access, key, object, Removal::Ended)?;
+
         let index = IndexChange { before: Some(IndexEntries::of(object)), after: IndexEntries::default() };
-        let (replaced, durability, hints) = (digest_of(envelope), Durability::Fsync, SmallVec::new());
-        let row = QueuedRow { replaced, object: Bytes::new(), durability, hints, index, cause: Cause::Upkeep };
-        self.commit(access, key, row, Box::new(|_| ()))
+        let removal = QueuedRow {
+            replaced: digest_of(envelope),
+            object: Bytes::new(),
+            durability: Durability::Fsync,
+            hints: SmallVec::new(),
+            index,
+            cause: Cause::Upkeep,
+        };
+        self.commit(access, key, removal, Box::new(|_| ()))
     }
 }

@@ -1,5 +1,11 @@
-//! Late writes: values of a generation that has ended. A node that was cut off may have acknowledged them, so they are
-//! kept in [`Keyspace::Meta`] until this node has stored them where an operator finds them (S10).
+//! Keeps *late writes*: values of a bucket's generation that has ended. They arise like this:
+//!
+//! 1. A node that is cut off acknowledges a write.
+//! 2. The other nodes find the bucket empty and change its mode, which begins a new generation.
+//! 3. The write turns up. It must not change a row of the new generation, but it must not be lost either (S10).
+//!
+//! So the store keeps the value in [`Keyspace::Meta`]. A background task of the node reads it from there, stores it
+//! where an operator finds it, and then lets the store forget it.
 
 use bytes::Bytes;
 use rondo_simulation::{mutant, reached};
@@ -11,8 +17,9 @@ use crate::store::write::KeyAccess;
 use crate::store::{Buckets, StoreCore, StoreError, WriteCallback};
 use crate::versions::{ActorId, Object};
 
-/// The beginning of the rows. The digest of the object follows, then the row of its key.
+/// The prefix of the rows of late writes. The digest of the object follows, then the row key of its key.
 const LATE: &[u8] = b"late/";
+/// The first key after those rows.
 const LATE_END: &[u8] = b"late0";
 /// How far the clock that dated a version may be ahead of the one that dated a conversion, in µs.
 const CLOCKS_APART_US: u64 = 5_000_000;
@@ -24,25 +31,39 @@ pub struct LateWrite {
     pub key: Key,
     /// The values.
     pub object: Object,
+    /// The key of its row in [`Keyspace::Meta`].
     row: Bytes,
+}
+
+impl LateWrite {
+    /// `None` if the row is damaged.
+    fn decode(row: Bytes, envelope: &Bytes) -> Option<Self> {
+        let row_of_key = row.get(LATE.len() + size_of::<u64>()..)?;
+        let key = Key::from_row(row.slice_ref(row_of_key)).ok()?;
+
+        let mut object = Object::decode(envelope).ok()?;
+        object.render();
+        Some(Self { key, object, row })
+    }
 }
 
 impl Buckets<'_> {
     /// Returns the late writes that follow `after`, up to `count`. May wait for the disk.
     pub fn late_writes(&self, after: Option<&LateWrite>, count: usize) -> Result<Vec<LateWrite>, StoreError> {
-        let mut from = after.map_or_else(|| LATE.to_vec(), |after| [&after.row[..], &[0]].concat());
-        let read = |(row, envelope): (Bytes, Bytes)| {
-            let key = Key::from_row(row.slice_ref(row.get(LATE.len() + size_of::<u64>()..)?)).ok()?;
-            let mut object = Object::decode(&envelope).ok()?;
-            object.render();
-            Some(LateWrite { key, object, row })
+        // Appending a zero byte to a key gives the smallest key after it.
+        let mut from = match after {
+            Some(after) => [&after.row[..], &[0]].concat(),
+            None => LATE.to_vec(),
         };
-        // An empty page is the end for the caller, so one with only damaged rows is passed.
+
+        // The caller takes an empty page for the end, so a page with only damaged rows is skipped.
         loop {
             let rows = self.core.engine.scan(Keyspace::Meta, &from, Some(LATE_END), count)?;
             let Some((last, _)) = rows.last() else { return Ok(Vec::new()) };
             from = [last, &[0][..]].concat();
-            let page: Vec<_> = rows.into_iter().filter_map(read).collect();
+
+            let page: Vec<_> =
+                rows.into_iter().filter_map(|(row, envelope)| LateWrite::decode(row, &envelope)).collect();
             if !page.is_empty() {
                 return Ok(page);
             }
@@ -56,8 +77,8 @@ impl Buckets<'_> {
 }
 
 impl StoreCore {
-    /// Keeps the values of an ended object that the check for emptiness may have missed. It has missed no acknowledged
-    /// version of a register, and nothing that every replica had seen. A conversion has missed nothing. On `Err`, `done` is not called.
+    /// Keeps those values of an ended object that the change of the bucket's mode may have missed. Calls `done` once
+    /// they are durable, or at once if there are none. On `Err`, `done` is not called.
     pub(in crate::store) fn keep_late_write(
         &self,
         access: &KeyAccess<'_>,
@@ -65,25 +86,44 @@ impl StoreCore {
         object: &Object,
         done: WriteCallback,
     ) -> Result<(), StoreError> {
-        let (mut object, now_us) = (object.clone(), self.clock.slowest_us());
-        if let Some(serving) = self.serving.get().filter(|_| object.generation < access.gate.generation()) {
-            object.drop_replaced(&serving.stable.of(key).seen, &Object::default());
-        }
-        object.siblings.retain(|version| version.is_live(now_us) && version.dot.actor != ActorId::REGISTER);
-
-        let converted_us = access.gate.rule.converted_us;
-        if converted_us != 0 {
-            object.siblings.retain(|version| version.metadata.modified_us > converted_us + CLOCKS_APART_US);
-        }
-
-        if object.siblings.is_empty() || mutant("drops late writes") {
+        let object = self.missed_values(access, key, object);
+        let drops_late_writes = mutant("drops late writes");
+        if object.siblings.is_empty() || drops_late_writes {
             done(Ok(()));
             return Ok(());
         }
         reached("late writes kept");
+
         let envelope = object.encode();
-        let row = [LATE, &Object::digest(&envelope).unwrap_or_default().to_be_bytes(), key.row()].concat();
+        let digest = Object::digest(&envelope).unwrap_or_default();
+        let row = [LATE, &digest.to_be_bytes(), key.row()].concat();
+
         let write = Write { keyspace: Keyspace::Meta, key: row.into(), value: Some(envelope) };
-        Ok(self.engine.submit(access.session.generation, SmallVec::from([write]), Durability::Fsync, done)?)
+        self.engine.submit(access.session.generation, SmallVec::from([write]), Durability::Fsync, done)?;
+        Ok(())
+    }
+
+    /// A copy of an ended object with only the live values that the change of the mode may have missed. That change
+    /// either found the bucket empty, or converted its values.
+    fn missed_values(&self, access: &KeyAccess<'_>, key: &Key, object: &Object) -> Object {
+        let mut object = object.clone();
+        let now_us = self.clock.slowest_us();
+
+        // The check for emptiness has missed nothing that every replica had seen.
+        if let Some(serving) = self.serving.get()
+            && object.generation < access.gate.generation()
+        {
+            object.drop_replaced(&serving.stable.of(key).seen, &Object::default());
+        }
+
+        // Nor has it missed an acknowledged version of a register.
+        object.siblings.retain(|version| version.is_live(now_us) && version.dot.actor != ActorId::REGISTER);
+
+        // A conversion has missed nothing that was written before it.
+        let converted_us = access.gate.rule.converted_us;
+        if converted_us != 0 {
+            object.siblings.retain(|version| version.metadata.modified_us > converted_us + CLOCKS_APART_US);
+        }
+        object
     }
 }

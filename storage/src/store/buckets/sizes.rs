@@ -1,7 +1,12 @@
-//! The sizes of the buckets with a quota, by partition (docs/decisions/0105-quotas.md).
+//! Tracks how many bytes each bucket with a quota has on this disk, by partition (docs/decisions/0105-quotas.md). Nodes
+//! send these sizes to each other as [`SizeReport`]s, so that each node can enforce the quotas.
 //!
-//! Every change of a row adjusts the size of its bucket, also a repair or an expiry. A [`count`] in the background adds the rows that
-//! were there before, and corrects what a crash or a failed write has left wrong. The sizes are [`saved`] for the next start.
+//! Every change of a row adjusts the size of its bucket, even a repair or an expiry. A [`count`] in the background adds
+//! the rows that were there before the quota, and corrects what a crash or a failed write has left wrong. The sizes are
+//! [`saved`] for the next start.
+//!
+//! A report has only the sizes that have changed since the previous one. For that the table has a *stamp*, a number
+//! that rises with each report, and each bucket remembers the stamp at its last change.
 
 mod count;
 mod saved;
@@ -30,14 +35,19 @@ impl Footprint {
     /// A row, and its name or its entry among the dead rows.
     pub const PLAIN: Self = Self(2);
 
-    /// Each index adds an entry, and kept changes add two.
-    pub fn new(indexes: usize, keeps_changes: bool) -> Self {
-        Self(Self::PLAIN.0 + indexes + 2 * usize::from(keeps_changes))
+    /// Each secondary index adds an entry, and a change feed adds two.
+    pub fn new(indexes: usize, has_change_feed: bool) -> Self {
+        let feed_entries = if has_change_feed { 2 } else { 0 };
+        Self(Self::PLAIN.0 + indexes + feed_entries)
     }
 
     /// What a key with an envelope of this length adds to the size of its bucket. The length of a missing row is 0.
     pub fn bytes(self, key: &Key, envelope_bytes: usize) -> u64 {
-        if envelope_bytes == 0 { 0 } else { (envelope_bytes + self.0 * (key.row().len() + ENTRY_BYTES)) as u64 }
+        if envelope_bytes == 0 {
+            return 0;
+        }
+        let bytes_per_entry = key.row().len() + ENTRY_BYTES;
+        (envelope_bytes + self.0 * bytes_per_entry) as u64
     }
 }
 
@@ -48,14 +58,14 @@ pub struct SizeReport {
     pub sizes: BTreeMap<String, u64>,
     /// Whether it has all buckets, changed or not.
     pub is_whole: bool,
-    /// The `since` for the next report.
+    /// The stamp to pass as `since` for the next [report](Sizes::report).
     pub next: u64,
 }
 
 /// The size of one bucket.
 #[derive(Debug, Default)]
 struct Tally {
-    /// Until a partition has been counted, this is a lower bound or the saved size.
+    /// The bytes by partition. Until a partition has been counted, this is a lower bound or the saved size.
     bytes: BTreeMap<PartitionId, u64>,
     /// The stamp at the last change.
     changed: u64,
@@ -63,17 +73,26 @@ struct Tally {
     unsaved_since: Option<u64>,
 }
 
-type Tallies = BTreeMap<String, (Footprint, Arc<Mutex<Tally>>)>;
+/// A bucket with a quota.
+struct TrackedBucket {
+    footprint: Footprint,
+    /// Shared, so that it carries over when the map of buckets is replaced.
+    tally: Arc<Mutex<Tally>>,
+}
 
-/// The tallies of this disk.
+/// The buckets with a quota, by name.
+type Tallies = BTreeMap<String, TrackedBucket>;
+
+/// The sizes of all buckets with a quota on this disk.
 pub(in crate::store) struct SizeTable {
     tallies: ArcSwap<Tallies>,
-    /// Spares the writes of a cluster without quotas the look into `tallies`.
+    /// Saves each write a lookup in `tallies` if the cluster has no quotas.
     has_tallies: AtomicBool,
-    /// Rises with each report. It begins with the time, so the `since` of an earlier process gets a whole report.
+    /// Rises with each report. It begins at the time of the start, so a `since` from an earlier process is lower, and
+    /// gets a whole report.
     stamp: AtomicU64,
-    /// The stamp when the set of buckets last changed. Locked while it changes, and during a report.
-    followed: Mutex<u64>,
+    /// The stamp when the set of buckets last changed. Locked while the set changes, and during a report.
+    buckets_changed: Mutex<u64>,
     /// The buckets whose saved sizes are to be removed.
     dropped: Mutex<Vec<String>>,
     counter: count::Counter,
@@ -96,21 +115,31 @@ impl Sizes<'_> {
     /// Keeps the sizes of these buckets from now on, and of no others.
     pub fn follow(&self, wanted: BTreeMap<String, Footprint>) {
         let table = self.table;
-        let (mut followed, before) = (table.followed.lock(), table.tallies.load());
-        let needs_count = wanted.iter().any(|(name, new)| before.get(name).is_none_or(|(old, _)| old != new));
-        if !needs_count && wanted.len() == before.len() {
+        let mut buckets_changed = table.buckets_changed.lock();
+        let before = table.tallies.load();
+
+        // A bucket has to be counted if it is new, or if its footprint has changed.
+        let needs_count =
+            wanted.iter().any(|(name, footprint)| before.get(name).is_none_or(|old| old.footprint != *footprint));
+        let is_unchanged = !needs_count && wanted.len() == before.len();
+        if is_unchanged {
             return;
         }
-        table.dropped.lock().extend(before.keys().filter(|name| !wanted.contains_key(*name)).cloned());
+
+        let dropped = before.keys().filter(|name| !wanted.contains_key(*name));
+        table.dropped.lock().extend(dropped.cloned());
         table.has_tallies.store(!wanted.is_empty(), Ordering::SeqCst);
-        let tallies = wanted.into_iter().map(|(name, footprint)| {
-            let tally = before.get(&name).map(|(_, tally)| tally.clone()).unwrap_or_default();
-            (name, (footprint, tally))
-        });
-        table.tallies.store(Arc::new(tallies.collect()));
-        *followed = table.stamp.load(Ordering::SeqCst);
+
+        let mut tallies = Tallies::new();
+        for (name, footprint) in wanted {
+            let tally = before.get(&name).map(|old| old.tally.clone()).unwrap_or_default();
+            tallies.insert(name, TrackedBucket { footprint, tally });
+        }
+        table.tallies.store(Arc::new(tallies));
+        *buckets_changed = table.stamp.load(Ordering::SeqCst);
+
         if needs_count {
-            table.counter.begin_anew();
+            table.counter.request_round();
         }
     }
 
@@ -119,14 +148,19 @@ impl Sizes<'_> {
         !self.table.has_tallies.load(Ordering::SeqCst)
     }
 
-    /// What the buckets hold in these partitions. `since` is 0, or from the last report on the same partitions.
+    /// What the buckets hold in these partitions. `since` is 0, or the `next` of the last report on the same
+    /// partitions.
     pub fn report(&self, partitions: &PartitionSet, since: u64) -> SizeReport {
-        let followed = self.table.followed.lock();
+        let buckets_changed = self.table.buckets_changed.lock();
         let next = self.table.stamp.fetch_add(1, Ordering::SeqCst) + 1;
-        let is_whole = since <= *followed || since >= next;
+
+        // The changes alone are not enough if the set of buckets has changed, or if this process never gave out
+        // `since`.
+        let is_whole = since <= *buckets_changed || since >= next;
+
         let mut sizes = BTreeMap::new();
-        for (name, (_, tally)) in self.table.tallies.load().iter() {
-            let tally = tally.lock();
+        for (name, bucket) in self.table.tallies.load().iter() {
+            let tally = bucket.tally.lock();
             if is_whole || tally.changed >= since {
                 let wanted = tally.bytes.iter().filter(|(partition, _)| partitions.contains(**partition));
                 sizes.insert(name.clone(), wanted.map(|(_, bytes)| bytes).sum());
@@ -137,7 +171,8 @@ impl Sizes<'_> {
 }
 
 impl BucketState {
-    /// Notes that the envelope of a key goes from one length to another. The key must be locked, and the write in flight.
+    /// Notes that the envelope of a key goes from one length to another. The key must be locked, and the write in
+    /// flight.
     pub(in crate::store) fn note_size(
         &self,
         serving: &OnceLock<ServingState>,
@@ -150,16 +185,22 @@ impl BucketState {
             return;
         }
         let tallies = self.sizes.tallies.load();
-        let (Some((footprint, tally)), Some(serving)) = (tallies.get(key.bucket()), serving.get()) else { return };
+        let Some(bucket) = tallies.get(key.bucket()) else { return };
+        let Some(serving) = serving.get() else { return };
+
         let partition = serving.trees.partitions().partition_of(key.token());
-        let (before, after) = (footprint.bytes(key, before), footprint.bytes(key, after));
-        // Held until the tally has changed, so that a count of this partition cannot end in between.
-        let _pass = self.sizes.counter.note(partition, key, before, after);
-        self.sizes.change_size(clock, tally, partition, |bytes| (bytes + after).saturating_sub(before));
+        let before = bucket.footprint.bytes(key, before);
+        let after = bucket.footprint.bytes(key, after);
+
+        // The lock is held until the tally has changed. If a count of this partition ended in between, its result would
+        // include the write, and the write would then be added a second time.
+        let _count_lock = self.sizes.counter.note_write(partition, key, before, after);
+        self.sizes.change_size(clock, &bucket.tally, partition, |bytes| (bytes + after).saturating_sub(before));
     }
 }
 
 impl SizeTable {
+    /// Changes a bucket's size in one partition, and notes that it has to be reported and saved.
     fn change_size(
         &self,
         clock: &ClusterClock,
@@ -169,12 +210,20 @@ impl SizeTable {
     ) {
         let mut tally = tally.lock();
         let before = tally.bytes.get(&partition).copied().unwrap_or(0);
-        match change(before) {
-            after if after == before => return,
-            0 => tally.bytes.remove(&partition),
-            after => tally.bytes.insert(partition, after),
-        };
+        let after = change(before);
+        if after == before {
+            return;
+        }
+
+        if after == 0 {
+            tally.bytes.remove(&partition);
+        } else {
+            tally.bytes.insert(partition, after);
+        }
+
         tally.changed = self.stamp.load(Ordering::SeqCst);
-        tally.unsaved_since.get_or_insert_with(|| clock.seconds());
+        if tally.unsaved_since.is_none() {
+            tally.unsaved_since = Some(clock.seconds());
+        }
     }
 }

@@ -1,8 +1,13 @@
-//! Counts the rows of the buckets with a quota, one partition at a time, while clients write.
+//! Counts the sizes of the buckets with a quota from their rows, in the background, while clients write. A *round*
+//! counts every partition once, one after the other and page by page. At the end of a partition, its sums replace the
+//! sizes that were tracked for it.
 //!
-//! A write behind the position of the count adjusts its sum. A write ahead of it is left to the page that will read the row. That
-//! leaves the writes which are still queued when their page is read. So a page first opens a list for the writes that follow, then
-//! waits for all earlier ones, and then reads. The list takes precedence over what it has read.
+//! A write to a row that has been counted adjusts the sum. A write to a later row is left to the page that will read
+//! the row. But that page misses a write which is still queued when it is read. So each page takes these steps:
+//!
+//! 1. It is *opened*: from now on, writes to later rows record their new sizes in a list.
+//! 2. It waits until the writes that began before are done.
+//! 3. It reads the rows. Where the list has a row too, the size in the list counts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,174 +30,259 @@ use crate::store::{EarlierWrites, Rebuild, StoreError};
 const PAGE_ROWS: usize = 1_024;
 const PAGE_BYTES: usize = 4 << 20;
 
+/// The state of the background count.
 #[derive(Default)]
 pub(super) struct Counter {
     /// Whether all partitions must be counted again.
     is_due: AtomicBool,
     /// Locked during a step.
     schedule: Mutex<Schedule>,
-    /// One more than the partition of the pass, or 0. Writes of other partitions need not lock the pass.
+    /// The [`tag_of`] the partition in `current`, or 0. It lets the writes of other partitions avoid that lock.
     counting: AtomicU32,
-    pass: Mutex<Option<Pass>>,
+    current: Mutex<Option<PartitionCounter>>,
 }
 
+/// The progress of the round.
 #[derive(Default)]
 struct Schedule {
-    /// A round that begins anew goes on from here. So all partitions get their turn, however often quotas are added.
+    /// The partition that is counted next. A new round goes on from here, so all partitions get their turn, however
+    /// often quotas are added.
     next: u16,
+    /// The number of partitions that the round has yet to count.
     left: u16,
-    /// The engine's generation and the untrusted partitions when the round began. A failed write changes the first, and lost rows
-    /// the second. Both make the sizes wrong. `None` before the first round.
-    premises: Option<(u64, Vec<PartitionId>)>,
+    /// The losses when the round began. `None` before the first round, and after an error.
+    losses: Option<Losses>,
     /// The writes that the open page waits for.
     awaited: Option<EarlierWrites>,
 }
 
+/// Changes with the events that make the tracked sizes wrong, and so call for another round.
+#[derive(PartialEq)]
+struct Losses {
+    /// Changes when a write fails.
+    engine_generation: u64,
+    /// Changes when rows are lost.
+    untrusted: Vec<PartitionId>,
+}
+
 /// The count of one partition.
-pub(super) struct Pass {
+pub(super) struct PartitionCounter {
     partition: PartitionId,
+    /// The buckets that had a quota when this count began.
     tallies: Arc<Tallies>,
-    /// The last row in `sums`.
+    /// The last row that `sums` includes.
     through: Option<Bytes>,
+    /// The bytes so far, by bucket.
     sums: BTreeMap<String, u64>,
-    /// The new sizes of later rows, while a page is open.
+    /// While a page is open: the new sizes of the later rows that have been written since.
     written: Option<RowSizes>,
 }
 
+/// What each row adds to the size of its bucket, by row key.
 type RowSizes = BTreeMap<Bytes, u64>;
 
+/// A page that has been read.
+struct SizePage {
+    sizes: RowSizes,
+    /// The last row that was read. `None` if the partition has no more rows.
+    last_row: Option<Bytes>,
+}
+
+/// Encodes a partition as a number that is never 0.
+fn tag_of(partition: PartitionId) -> u32 {
+    u32::from(partition.0) + 1
+}
+
 impl Counter {
-    pub(super) fn begin_anew(&self) {
+    /// Asks for all partitions to be counted again.
+    pub(super) fn request_round(&self) {
         self.is_due.store(true, Ordering::SeqCst);
     }
 
-    /// Tells the pass of a write. Returns its lock if it is about this partition.
-    pub(super) fn note(
+    /// Tells the count that a row's size goes from `before` to `after`. If the row's partition is being counted,
+    /// returns the lock of that count.
+    pub(super) fn note_write(
         &self,
         partition: PartitionId,
         key: &Key,
         before: u64,
         after: u64,
-    ) -> Option<MutexGuard<'_, Option<Pass>>> {
-        if self.counting.load(Ordering::SeqCst) != u32::from(partition.0) + 1 {
+    ) -> Option<MutexGuard<'_, Option<PartitionCounter>>> {
+        if self.counting.load(Ordering::SeqCst) != tag_of(partition) {
             return None;
         }
-        let mut guard = self.pass.lock();
-        let pass = guard.as_mut().filter(|pass| pass.partition == partition)?;
-        if Some(key.row()) <= pass.through.as_ref() {
-            let sum = pass.sums.entry(key.bucket().into()).or_default();
+        let mut current = self.current.lock();
+        let count = current.as_mut().filter(|count| count.partition == partition)?;
+
+        let is_counted = count.through.as_ref().is_some_and(|through| key.row() <= through);
+        if is_counted {
+            let sum = count.sums.entry(key.bucket().into()).or_default();
             *sum = (*sum + after).saturating_sub(before);
-        } else if let Some(written) = &mut pass.written {
+        } else if let Some(written) = &mut count.written {
             written.insert(Bytes::copy_from_slice(key.row()), after);
         }
-        Some(guard)
+        Some(current)
     }
 
+    /// Opens the next page, and begins the count of the partition if this is its first page.
     fn open_page(&self, partition: PartitionId, tallies: Arc<Tallies>) {
-        let mut pass = self.pass.lock();
-        let new = || Pass { partition, tallies, through: None, sums: BTreeMap::new(), written: None };
-        pass.get_or_insert_with(new).written = Some(RowSizes::new());
-        self.counting.store(u32::from(partition.0) + 1, Ordering::SeqCst);
+        let mut current = self.current.lock();
+        let count = current.get_or_insert_with(|| PartitionCounter::new(partition, tallies));
+        count.written = Some(RowSizes::new());
+        self.counting.store(tag_of(partition), Ordering::SeqCst);
     }
 }
 
-impl Pass {
-    /// Adds a page. `last` is its last row, or `None` if it is the last page.
-    fn add(&mut self, mut page: RowSizes, last: Option<Bytes>) {
-        let written = self.written.take().into_iter().flatten();
-        page.extend(written.filter(|(row, _)| last.as_ref().is_none_or(|last| row <= last)));
-        for (key, bytes) in page.into_iter().filter_map(|(row, bytes)| Some((Key::from_row(row).ok()?, bytes))) {
+impl PartitionCounter {
+    fn new(partition: PartitionId, tallies: Arc<Tallies>) -> Self {
+        Self { partition, tallies, through: None, sums: BTreeMap::new(), written: None }
+    }
+
+    /// Adds the open page to the sums, and closes it.
+    fn add(&mut self, page: SizePage) {
+        let SizePage { mut sizes, last_row } = page;
+
+        // A write since the page was opened takes precedence. A row beyond the page is left to a later page.
+        for (row, bytes) in self.written.take().unwrap_or_default() {
+            let is_in_page = last_row.as_ref().is_none_or(|last_row| row <= *last_row);
+            if is_in_page {
+                sizes.insert(row, bytes);
+            }
+        }
+
+        for (row, bytes) in sizes {
+            let Ok(key) = Key::from_row(row) else { continue };
             *self.sums.entry(key.bucket().into()).or_default() += bytes;
         }
-        self.through = last;
+        self.through = last_row;
     }
 }
 
 impl Schedule {
     fn advance(&mut self, partitions: PartitionCount) {
-        (self.next, self.left) = ((self.next + 1) % partitions.get(), self.left - 1);
+        self.next = (self.next + 1) % partitions.get();
+        self.left -= 1;
     }
 }
 
 impl Sizes<'_> {
-    /// Counts the next page, if a count is due. Waits for the disk. After an error, the partition keeps its sizes until the next round.
+    /// Counts the next page, if a count is due. Waits for the disk. After an error, the partition keeps its sizes until
+    /// the next round.
     pub fn count(&self) -> Result<Rebuild, StoreError> {
-        let (core, counter) = (self.core, &self.table.counter);
-        let Some(partitions) = core.serving.get().map(|serving| serving.trees.partitions()) else {
-            return Ok(Rebuild::Finished);
-        };
+        let core = self.core;
+        let counter = &self.table.counter;
+        let Some(serving) = core.serving.get() else { return Ok(Rebuild::Finished) };
+        let partitions = serving.trees.partitions();
+
         let schedule = &mut *counter.schedule.lock();
-        let premises = Some((core.engine.generation(), core.recovery.eligibility.untrusted()));
-        if counter.is_due.swap(false, Ordering::SeqCst) || schedule.left == 0 && schedule.premises != premises {
-            (schedule.left, schedule.premises) = (partitions.get(), premises);
+        let losses =
+            Losses { engine_generation: core.engine.generation(), untrusted: core.recovery.eligibility.untrusted() };
+
+        // A request begins a new round at once. A loss does so only after the running round has ended.
+        let is_requested = counter.is_due.swap(false, Ordering::SeqCst);
+        let is_outdated = schedule.left == 0 && schedule.losses.as_ref() != Some(&losses);
+        if is_requested || is_outdated {
+            schedule.left = partitions.get();
+            schedule.losses = Some(losses);
         }
+
         if schedule.left == 0 || self.is_empty() {
-            (*counter.pass.lock(), schedule.awaited) = (None, None);
+            *counter.current.lock() = None;
+            schedule.awaited = None;
             return Ok(Rebuild::Finished);
         }
-        let awaited = *schedule.awaited.get_or_insert_with(|| {
-            counter.open_page(PartitionId(schedule.next), self.table.tallies.load_full());
-            core.writes.in_flight.earlier()
-        });
+
+        let awaited = match schedule.awaited {
+            Some(awaited) => awaited,
+            None => {
+                counter.open_page(PartitionId(schedule.next), self.table.tallies.load_full());
+                core.writes.in_flight.earlier()
+            }
+        };
         if !core.writes.in_flight.are_done(awaited) {
+            schedule.awaited = Some(awaited);
             return Ok(Rebuild::Waiting);
         }
         schedule.awaited = None;
-        self.count_page(schedule, partitions).map(|()| Rebuild::Advanced)
+
+        self.count_page(schedule, partitions)?;
+        Ok(Rebuild::Advanced)
     }
 
+    /// Reads the open page and adds it to the count. After the partition's last page, publishes its sizes.
     fn count_page(&self, schedule: &mut Schedule, partitions: PartitionCount) -> Result<(), StoreError> {
-        let open = self.table.counter.pass.lock().as_ref().map(|pass| (pass.through.clone(), pass.tallies.clone()));
-        let (through, tallies) = open.expect("invariant: a page is open");
-        let (first, last) = partitions.tokens(PartitionId(schedule.next));
-        let read = self.read_page(bounds(first, last, through.as_deref()), &tallies);
-        let mut guard = self.table.counter.pass.lock();
-        // If the buckets have changed, the pass has missed rows and writes. It begins again.
-        let Some(mut pass) = guard.take().filter(|_| Arc::ptr_eq(&tallies, &self.table.tallies.load())) else {
-            return Ok(());
+        let counter = &self.table.counter;
+        let (through, tallies) = {
+            let current = counter.current.lock();
+            let count = current.as_ref().expect("invariant: a page is open");
+            (count.through.clone(), count.tallies.clone())
         };
-        let (page, last) = read.inspect_err(|_| {
-            schedule.advance(partitions);
-            schedule.premises = None;
-        })?;
-        pass.add(page, last);
-        if pass.through.is_some() {
-            *guard = Some(pass);
+
+        // Writes need the lock, so it is not held while the disk is read.
+        let (first_token, last_token) = partitions.tokens(PartitionId(schedule.next));
+        let (from, to) = bounds(first_token, last_token, through.as_deref());
+        let read = self.read_page(&from, to.as_deref(), &tallies);
+
+        // The count is taken out, and is put back only if it goes on.
+        let mut current = counter.current.lock();
+        let Some(mut count) = current.take() else { return Ok(()) };
+
+        // If the set of buckets has changed, the count has missed rows and writes. The partition begins again.
+        if !Arc::ptr_eq(&tallies, &self.table.tallies.load()) {
             return Ok(());
         }
-        for (name, (_, tally)) in tallies.iter() {
-            self.table
-                .change_size(&self.core.clock, tally, pass.partition, |_| pass.sums.get(name).copied().unwrap_or(0));
+
+        match read {
+            Ok(page) => count.add(page),
+            Err(error) => {
+                // The partition is skipped, and another round follows this one.
+                schedule.advance(partitions);
+                schedule.losses = None;
+                return Err(error.into());
+            }
+        }
+
+        let has_more_pages = count.through.is_some();
+        if has_more_pages {
+            *current = Some(count);
+            return Ok(());
+        }
+
+        for (name, bucket) in tallies.iter() {
+            let counted_bytes = count.sums.get(name).copied().unwrap_or(0);
+            self.table.change_size(&self.core.clock, &bucket.tally, count.partition, |_| counted_bytes);
         }
         schedule.advance(partitions);
         Ok(())
     }
 
-    /// Returns the sizes of the rows that count, and the last row that was read. Large values of other buckets are not read.
-    fn read_page(
-        &self,
-        (from, to): (Vec<u8>, Option<Vec<u8>>),
-        tallies: &Tallies,
-    ) -> Result<(RowSizes, Option<Bytes>), EngineError> {
-        let (engine, mut page, mut last, mut bytes) = (&self.core.engine, RowSizes::new(), None, 0);
-        let rows = engine.scan_summaries(&from, to.as_deref(), PAGE_ROWS)?;
+    /// Reads the sizes of the next rows that belong to buckets with a quota. For a large value the scan returns only a
+    /// summary, so the large values of other buckets are not read.
+    fn read_page(&self, from: &[u8], to: Option<&[u8]>, tallies: &Tallies) -> Result<SizePage, EngineError> {
+        let engine = &self.core.engine;
+        let rows = engine.scan_summaries(from, to, PAGE_ROWS)?;
 
+        // A summary without a head does not tell the length of its row, so the whole row has to be read below.
         let mut without_length = Vec::new();
         for (row, scanned) in &rows {
-            let is_short_summary = matches!(scanned, Scanned::Summary(summary) if !Head::is_in(summary));
-            if is_short_summary && Key::from_row(row.clone()).is_ok_and(|key| tallies.contains_key(key.bucket())) {
+            let lacks_length = matches!(scanned, Scanned::Summary(summary) if !Head::is_in(summary));
+            if lacks_length && Key::from_row(row.clone()).is_ok_and(|key| tallies.contains_key(key.bucket())) {
                 without_length.push(row);
             }
         }
-        prefetch(&*self.core.engine, without_length, RowPart::Whole);
+        prefetch(&**engine, without_length, RowPart::Whole);
 
+        let mut page = SizePage { sizes: RowSizes::new(), last_row: None };
+        let mut page_bytes = 0;
         for (row, scanned) in rows {
-            if bytes >= PAGE_BYTES {
+            if page_bytes >= PAGE_BYTES {
                 break;
             }
-            last = Some(row.clone());
+            page.last_row = Some(row.clone());
+
             let Ok(key) = Key::from_row(row.clone()) else { continue };
-            let Some((footprint, _)) = tallies.get(key.bucket()) else { continue };
+            let Some(bucket) = tallies.get(key.bucket()) else { continue };
+
             let length = match scanned {
                 Scanned::Value(envelope) => envelope.len(),
                 Scanned::Summary(summary) => match Head::bytes_in(&summary) {
@@ -200,9 +290,9 @@ impl Sizes<'_> {
                     None => engine.get(Keyspace::Objects, &row)?.map_or(0, |envelope| envelope.len()),
                 },
             };
-            bytes += length;
-            page.insert(row, footprint.bytes(&key, length));
+            page_bytes += length;
+            page.sizes.insert(row, bucket.footprint.bytes(&key, length));
         }
-        Ok((page, last))
+        Ok(page)
     }
 }
