@@ -1,13 +1,23 @@
-//! Receipts: what a row remembers of the requests that wrote it. `docs/internals/retries.md` tells the race behind each rule.
+//! Receipts: what a row remembers of the requests that wrote it, so that it can recognise their retries.
 //!
-//! A client or a forwarding node may send one request to several replicas. Each attempt that is applied leaves a receipt,
-//! which travels with the row. Plain values, documents and registers all use them.
+//! A client that gets no response sends its write again, and a forwarding node tries another replica. So one *request*
+//! can have several *attempts*. They share the request's id, but each attempt that is applied gets its own dot.
+//!
+//! 1. Ann PUTs `a`. It is stored, but her response is lost.
+//! 2. Bob reads `a`, and replaces it with `b`.
+//! 3. Ann retries, and `a` would be back.
+//!
+//! Each applied attempt therefore leaves a [`Receipt`] with its id, its dot and the time. Receipts are part of the row,
+//! so hints, repair and partition moves carry them. Plain values, documents and registers all use them.
 //!
 //! - **V10** A replica that has the receipt of a request does not apply it again.
 //! - **V11** If a request was applied twice, whatever replaces one attempt replaces the other too.
-//! - **V12** A row keeps a limited number of receipts, and knows up to which time it has forgotten some. The receipts of a retried
-//!   request stay until every replica has seen them, because an absent replica may hold another attempt.
+//! - **V12** A row keeps a limited number of receipts, and knows up to which time it has forgotten some. The receipts
+//!   of a retried request stay until every replica has seen them, because an absent replica may hold another attempt.
 //! - **V15** The age of a retry includes the time that it may have spent in transit (`gossip/src/health/pauses.rs`).
+//!
+//! This file adds and merges receipts, and `row/retry.rs` consults them before a write. `docs/internals/retries.md` has
+//! all the races in one place.
 
 mod batches;
 mod citations;
@@ -36,16 +46,19 @@ pub struct Receipt {
     pub at_us: u64,
     /// The [id](Metadata::write_id) of the request.
     pub id: u64,
-    /// The dot that its client is told.
+    /// The dot of this attempt, which the response reports to the client.
     pub dot: Dot,
-    /// Of the request's earlier attempts at the same storage instance, this one is known to replace only those with a higher
-    /// counter. 0 for an attempt at a replica, which keeps all that it writes, and before cluster version 11.
+    /// The storage instance that made this attempt may have forgotten its own writes up to this counter. So the attempt
+    /// is known to replace an earlier attempt of that instance only if the earlier one has a higher counter.
+    ///
+    /// It is 0 for an attempt at a replica, which keeps all that it writes, and before cluster version 11.
     pub knows_after: u64,
-    /// For an increment: the total that its client is told.
+    /// For an increment: the total that the response reports.
     pub sum: Option<i64>,
-    /// For an increment of a document: what it has added.
+    /// For an increment of a document: the amount that it has added.
     pub amount: Option<i64>,
-    /// For an edit of a document: what the attempt has written (`document/duplicates.rs`). Otherwise 0.
+    /// For an edit of a document: a number from which `document/duplicates.rs` can tell which entries the attempt has
+    /// written. Otherwise 0.
     pub trace: u64,
     /// Whether the request is known to have had several attempts.
     pub is_retried: bool,
@@ -55,8 +68,8 @@ pub struct Receipt {
     pub is_superseded: bool,
     /// The series of the request, if its client has named one.
     pub series: Option<Series>,
-    /// A hash of the `Idempotency-Key` and the content, from cluster version 9 on. The id has only 47 bits of the one and 16 of the
-    /// other, which is too little to skip a write.
+    /// A hash of the `Idempotency-Key` and the content, from cluster version 9 on. The id has only 47 bits for the key
+    /// and 16 for the content, which is too few to be sure that a write is a retry and can be skipped.
     pub fingerprint: Option<NonZeroU64>,
     /// The position of the request, if it is a line of a batch. From cluster version 9 on.
     pub position: Option<LinePosition>,
@@ -94,8 +107,9 @@ impl Receipt {
 
     /// Whether this receipt makes the receipt of an earlier attempt of the same request unnecessary.
     ///
-    /// A storage instance may apply a request again on purpose, as in the second round of an overwrite. That is still one write.
-    /// Any other two attempts are duplicates, and a merge needs both receipts to see that (V11).
+    /// A storage instance may apply a request again on purpose, as when it writes an overwrite a second time to replace
+    /// a version that it had missed. That is still one write, and needs one receipt. Any other two attempts are
+    /// duplicates, and a merge needs both receipts to remove one version when the other is replaced (V11).
     fn stands_for(&self, earlier: &Self) -> bool {
         if self.dot == earlier.dot {
             return true;
@@ -109,26 +123,38 @@ impl Receipt {
             return false;
         }
 
-        // A fallback forgets a write once it has handed it over, and then takes the retry for a new request.
-        earlier.dot.counter > self.knows_after || mutant("trusts the memory of a fallback")
+        if mutant("trusts the memory of a fallback") {
+            return true;
+        }
+
+        // An attempt stands for an earlier one only if it knew of it, which a fallback may not:
+        //
+        // 1. The replicas are down, so a fallback takes Ann's PUT of `a`. Her response is lost.
+        // 2. The replicas return. The fallback hands the write over, and forgets it.
+        // 3. Bob replaces `a` with `b`.
+        // 4. The replicas are down again. Ann retries at the same fallback, which applies the request again.
+        // 5. The replicas get the second attempt. If they took it for a correction of the first, `a` would be back.
+        earlier.dot.counter > self.knows_after
     }
 }
 
 /// The receipts of one row.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Receipts {
-    /// Sorted. A request has one for each attempt that no other [stands for](Receipt::stands_for), and all of them have the same time.
+    /// Sorted by time. A request has one receipt for each attempt that no other attempt
+    /// [stands for](Receipt::stands_for). These all have the same time, so they are adjacent.
     kept: Vec<Receipt>,
     /// How far the row has forgotten receipts.
     forgotten: Horizons,
     /// Every replica has seen the retried requests up to this time.
     settled_us: u64,
-    /// Up to this time, the receipts of answered requests are forgotten (V13).
+    /// Up to this time, the row has dropped the receipts of *answered* requests: those whose client has gone on to a
+    /// later request of the same series, and so must have the response (V13).
     answered_us: u64,
 }
 
 impl Receipts {
-    /// The receipts for the past writes of a register from before cluster version 8.
+    /// Converts the list of past writes, which a register had instead of receipts before cluster version 8.
     pub(crate) fn of_past_writes(past_writes: &[PastWrite]) -> Self {
         let mut receipts = Self::default();
         if let Some(first) = past_writes.first()
@@ -157,7 +183,8 @@ impl Receipts {
 
     /// The receipt of a request's latest attempt.
     pub fn of(&self, id: u64) -> Option<Receipt> {
-        self.iter().filter(|receipt| receipt.id == id).max_by_key(|it| (it.dot.counter, it.dot.actor)).copied()
+        let attempts = self.iter().filter(|receipt| receipt.id == id);
+        attempts.max_by_key(|attempt| (attempt.dot.counter, attempt.dot.actor)).copied()
     }
 
     /// Whether a client has used the `Idempotency-Key` of this request for another one.
@@ -165,7 +192,7 @@ impl Receipts {
         self.iter().any(|receipt| receipt.id != id && Metadata::is_same_request(receipt.id, id))
     }
 
-    /// Notes an attempt.
+    /// Records an attempt that was applied.
     pub fn add(&mut self, mut receipt: Receipt) {
         // It becomes the latest receipt even if this node's clock is behind. Otherwise it could fall below what another replica
         // has forgotten, the next merge would drop it, and a retry would be applied again.
@@ -199,7 +226,7 @@ impl Receipts {
         self.drop_forgotten(&self.answered());
     }
 
-    /// Whether a [join](Self::join) would change nothing.
+    /// Whether a [join](Self::join) with `other` would change nothing.
     pub(crate) fn includes(&self, other: &Self) -> bool {
         let mut joined = self.clone();
         joined.join(other);
@@ -211,7 +238,9 @@ impl Receipts {
         let mut own = self.kept.iter().peekable();
         let mut missing = SmallVec::new();
         for receipt in &other.kept {
+            // Skip the local receipts that sort before this one.
             while own.next_if(|own| *own < receipt).is_some() {}
+
             if own.next_if_eq(&receipt).is_none() {
                 missing.push(*receipt);
             }
@@ -219,7 +248,8 @@ impl Receipts {
         missing
     }
 
-    /// Inserts receipts of another replica. One that was away can differ in thousands, so new requests are added in one step.
+    /// Inserts the receipts of another replica. After a long absence there can be thousands, so the receipts of unknown
+    /// requests are appended and sorted once. Only the others are inserted one by one.
     fn insert_all(&mut self, receipts: &[Receipt]) {
         if receipts.is_empty() {
             return;
@@ -227,7 +257,9 @@ impl Receipts {
 
         let mut ids: SmallVec<u64, 2> = receipts.iter().map(|receipt| receipt.id).collect();
         ids.sort_unstable();
-        let mut known_ids = Vec::from_iter(self.iter().map(|own| own.id).filter(|id| ids.binary_search(id).is_ok()));
+
+        let own_ids = self.iter().map(|own| own.id);
+        let mut known_ids: Vec<u64> = own_ids.filter(|id| ids.binary_search(id).is_ok()).collect();
         known_ids.sort_unstable();
         let is_known = |receipt: &&Receipt| known_ids.binary_search(&receipt.id).is_ok();
 
@@ -239,15 +271,18 @@ impl Receipts {
         }
     }
 
+    /// Inserts one receipt in its sorted position, and combines it with any other receipts of its request.
     fn insert(&mut self, receipt: Receipt) {
-        if self.iter().all(|kept| kept.id != receipt.id) {
+        let is_new_request = self.iter().all(|kept| kept.id != receipt.id);
+        if is_new_request {
             self.kept.insert(self.index_for(&receipt), receipt);
             return;
         }
 
         let mut attempts = Vec::from_iter(self.kept.extract_if(.., |kept| kept.id == receipt.id));
         attempts.push(receipt);
-        combine(&mut attempts);
+        combine_attempts(&mut attempts);
+
         let index = self.index_for(&attempts[0]);
         self.kept.splice(index..index, attempts);
     }
@@ -259,19 +294,23 @@ impl Receipts {
 }
 
 /// Reduces the receipts of one request to those that the row needs, and sorts them.
-fn combine(attempts: &mut Vec<Receipt>) {
+fn combine_attempts(attempts: &mut Vec<Receipt>) {
     let at_us = attempts.iter().map(|attempt| attempt.at_us).max().unwrap_or(0);
     let was_retried = attempts.iter().any(|attempt| attempt.is_retried);
     let is_resent = attempts.iter().any(|attempt| attempt.is_resent);
 
-    // The latest attempt comes first. Of two receipts for one attempt the fuller one stays, since a cited receipt has only its dot.
-    attempts.sort_unstable_by_key(|it| {
-        Reverse((it.dot, it.is_superseded, it.sum, it.series, it.fingerprint, it.position, Reverse(it.knows_after)))
+    // The latest attempt comes first, so that it can absorb the earlier ones that it stands for. If two receipts have
+    // the same dot, the one with more details stays: a receipt that was cited in a client's context has only its id and
+    // its dot.
+    attempts.sort_unstable_by_key(|attempt| {
+        let Receipt { dot, is_superseded, sum, series, fingerprint, position, knows_after, .. } = *attempt;
+        Reverse((dot, is_superseded, sum, series, fingerprint, position, Reverse(knows_after)))
     });
     attempts.dedup_by(|earlier, later| later.stands_for(earlier));
     attempts.reverse();
 
-    // The receipts of a request are forgotten together. One that stayed alone could be taken for a replaced attempt.
+    // The receipts of a request get the same time and flags, so that they are forgotten together. One that stayed
+    // alone could be taken for a replaced attempt.
     let is_retried = was_retried || attempts.len() > 1;
     for attempt in attempts {
         *attempt = Receipt { at_us, is_retried, is_resent, ..*attempt };

@@ -1,4 +1,15 @@
-//! Duplicates: the versions that duplicate attempts of one request have written. They count as one write (`docs/internals/retries.md`).
+//! Duplicates: versions that were stored by two attempts of the same request. They must count as one write.
+//!
+//! 1. Ann PUTs `a` at n1, which stores it and is cut off.
+//! 2. Ann retries at n2, which applies the request too. Now `a` exists under two dots.
+//! 3. Bob reads `a` at n2, and deletes it. His context covers only the second attempt.
+//! 4. n1 returns with the first attempt, and `a` would be back.
+//!
+//! Each attempt has left a receipt, so after the merge the row has two receipts with one request id. One of their
+//! versions is gone, and the merge therefore removes the other: whatever replaces one attempt replaces both (V11).
+//!
+//! As long as neither attempt is replaced, the object keeps both. One is in `siblings`, where readers see it, and the
+//! other is in `duplicates`. [`Object::update`] and [`Object::merge`] call the functions in this file.
 
 use std::cmp::Ordering;
 
@@ -14,12 +25,21 @@ impl Object {
             return None;
         }
 
-        // Of two versions of a register, only the later one has valid receipts. A leader may write an addition on one disk and
-        // fail, and its successor goes on without it. That receipt would give a retry a success for an addition that is lost.
-        let own = self.context.highest(ActorId::REGISTER);
-        let theirs = other.context.highest(ActorId::REGISTER);
-        let mut receipts = if theirs > own { other.receipts() } else { self.receipts() };
-        if own == theirs && self.receipts != other.receipts {
+        // Of two versions of a register, only the later one has valid receipts:
+        //
+        // 1. A leader writes an addition and its receipt on one disk, and fails.
+        // 2. Its successor goes on without the addition.
+        // 3. The client retries. If the receipt were merged in, it would report success for an addition that is lost.
+        //
+        // In an eventual bucket both counters are 0, so the receipts are always joined.
+        let own_counter = self.context.highest(ActorId::REGISTER);
+        let other_counter = other.context.highest(ActorId::REGISTER);
+        if other_counter > own_counter {
+            return Some(other.receipts());
+        }
+
+        let mut receipts = self.receipts();
+        if own_counter == other_counter && self.receipts != other.receipts {
             receipts.join(&other.receipts());
         }
         Some(receipts)
@@ -30,91 +50,126 @@ impl Object {
         if other.receipts.is_none() || self.receipts == other.receipts {
             return true;
         }
-        match self.context.highest(ActorId::REGISTER).cmp(&other.context.highest(ActorId::REGISTER)) {
+
+        // The three cases are those of `receipts_with`.
+        let own_counter = self.context.highest(ActorId::REGISTER);
+        let other_counter = other.context.highest(ActorId::REGISTER);
+        match own_counter.cmp(&other_counter) {
             Ordering::Greater => true,
             Ordering::Equal => self.receipts().includes(&other.receipts()),
             Ordering::Less => self.receipts() == other.receipts(),
         }
     }
 
-    /// Removes the versions of each request that has a replaced attempt (V11).
-    ///
-    /// 1. Ann PUTs `a` at n1, which is then cut off. She retries at n2.
-    /// 2. Bob reads `a` at n2 and deletes it. His context covers only the second attempt.
-    /// 3. n1 returns with the first attempt, so `a` would be back.
+    /// After a merge, removes the remaining versions of each request that has a replaced attempt (V11).
     pub(super) fn drop_replaced_duplicates(&mut self, receipts: &mut Receipts) {
+        if mutant("keeps replaced duplicates") {
+            return;
+        }
+
         // A version that is gone was replaced by a client, unless another attempt has taken its place.
         let is_replaced = |attempt: &Receipt| !attempt.is_superseded && !self.holds(attempt.dot);
-        let replaced = receipts.duplicates().filter(|attempts| attempts.iter().any(is_replaced));
-        let mut void: Vec<Dot> = replaced.flatten().map(|attempt| attempt.dot).filter(|dot| self.holds(*dot)).collect();
-        if void.is_empty() || mutant("keeps replaced duplicates") {
+        let replaced_requests = receipts.duplicates().filter(|attempts| attempts.iter().any(is_replaced));
+        let their_dots = replaced_requests.flatten().map(|attempt| attempt.dot);
+        let mut to_remove: Vec<Dot> = their_dots.filter(|dot| self.holds(*dot)).collect();
+        if to_remove.is_empty() {
             return;
         }
         reached("replaced duplicates");
 
-        // Two replicas apply two blind writes in opposite orders, so each write has a replaced attempt. Both would go, and readers
-        // would get 404 although no client has deleted the key. So the last one stays.
-        let are_all_void = void.len() == self.all().count();
-        if are_all_void && let Some(last) = self.all().max_by_key(|s| s.rank()) {
-            receipts.supersede(last.metadata.write_id, last.dot);
-            void.retain(|dot| *dot != last.dot);
+        // The latest version stays if the key would otherwise have none:
+        //
+        // 1. n1 applies Ann's blind PUT, and then Bob's, which replaces it.
+        // 2. n2 applies other attempts of the same two requests in the opposite order.
+        // 3. They merge. Each request has a replaced attempt, so both values would go, and readers would get 404
+        //    although no client has deleted the key.
+        let removes_all = to_remove.len() == self.all().count();
+        if removes_all && let Some(latest) = self.all().max_by_key(|version| version.rank()) {
+            receipts.supersede(latest.metadata.write_id, latest.dot);
+            to_remove.retain(|dot| *dot != latest.dot);
         }
-        self.cover(&void.into_iter().collect());
+
+        self.cover(&to_remove.into_iter().collect());
     }
 
-    /// The latest version of the two objects, if each has replaced all versions of the other. A request with two attempts can
-    /// come both before and after another write, so writes can replace each other in a circle. Without a survivor, the key would
-    /// lose its value although no client has deleted it.
+    /// If each of the two objects has replaced all versions of the other, returns the latest version, which the merge
+    /// must keep.
+    ///
+    /// A request with two attempts can come both before and after another write, so writes can replace each other in a
+    /// cycle. Without a survivor, the key would lose its value although no client has deleted it.
     pub(super) fn survivor_of_cycle(&self, other: &Self) -> Option<Sibling> {
-        let is_replaced = |one: &Self, by: &Self| !one.siblings.is_empty() && one.all().all(|s| by.has_replaced(s.dot));
-        if !is_replaced(self, other) || !is_replaced(other, self) {
+        let is_cycle = other.has_replaced_all_of(self) && self.has_replaced_all_of(other);
+        if !is_cycle {
             return None;
         }
         reached("cycles of replacements");
-        self.all().chain(other.all()).max_by_key(|s| s.rank()).cloned()
+
+        self.all().chain(other.all()).max_by_key(|version| version.rank()).cloned()
+    }
+
+    /// Whether `other` has versions, and this object has replaced each of them.
+    fn has_replaced_all_of(&self, other: &Self) -> bool {
+        !other.siblings.is_empty() && other.all().all(|version| self.has_replaced(version.dot))
     }
 
     /// The dots of a version and of its duplicates.
     pub fn attempts_of(&self, dot: Dot) -> impl Iterator<Item = Dot> {
-        let own = self.all().find(|s| s.dot == dot);
-        let versions = self.all().filter(move |s| s.dot == dot || own.is_some_and(|own| own.is_duplicate_of(s)));
-        // A document has only one version, so its receipts name the others.
+        let own = self.all().find(|version| version.dot == dot);
+        let is_attempt = move |other: &&Sibling| other.dot == dot || own.is_some_and(|own| own.is_duplicate_of(other));
+        let version_dots = self.all().filter(is_attempt).map(|version| version.dot);
+
+        // A document has only one version, so the dots of the other attempts come from its receipts.
         let receipts = if self.is_document() { self.receipts() } else { Receipts::default() };
-        let edits =
-            receipts.duplicates().filter(|attempts| attempts.iter().any(|attempt| attempt.dot == dot)).flatten();
-        versions.map(|s| s.dot).chain(Vec::from_iter(edits.map(|attempt| attempt.dot)))
+        let same_request = receipts.duplicates().filter(|attempts| attempts.iter().any(|attempt| attempt.dot == dot));
+        let edit_dots: Vec<Dot> = same_request.flatten().map(|attempt| attempt.dot).collect();
+
+        version_dots.chain(edit_dots)
     }
 
-    /// Takes a version out of a client's context, so that a write with that context does not replace it.
+    /// Takes a version and its duplicates out of a client's context, so that a write with that context does not replace
+    /// them. For a document, the whole context is cleared.
     pub fn withhold(&self, dot: Dot, context: &mut CausalContext) {
         if self.is_document() {
             *context = CausalContext::default();
         }
-        self.attempts_of(dot).for_each(|dot| context.remove(dot));
+        for attempt in self.attempts_of(dot) {
+            context.remove(attempt);
+        }
     }
 
     /// Moves the duplicates back into `siblings`, so that an operation applies to all versions.
     pub(super) fn rejoin_duplicates(&mut self) {
         if !self.duplicates.is_empty() {
             self.siblings.extend(self.duplicates.drain(..));
-            self.siblings.sort_unstable_by_key(|s| s.dot);
+            self.siblings.sort_unstable_by_key(|version| version.dot);
         }
     }
 
-    /// Moves the duplicates out again, the reverse of [`rejoin_duplicates`](Self::rejoin_duplicates). The version that stays depends
-    /// only on the set. A client may have renewed one of them while the other was away.
+    /// Leaves one version of each request in `siblings`, and moves the others to `duplicates`. This is the reverse of
+    /// [`rejoin_duplicates`](Self::rejoin_duplicates).
     pub(super) fn set_duplicates_apart(&mut self) {
-        let order = |s: &Sibling| (s.metadata.renewed_us, s.rank());
-        let shadowed = |s: &Sibling| self.siblings.iter().any(|t| t.is_duplicate_of(s) && order(t) > order(s));
-        let hidden: SmallVec<Dot, 0> = match self.siblings.len() {
-            0 | 1 => return,
-            _ => self.siblings.iter().filter(|s| shadowed(s)).map(|s| s.dot).collect(),
-        };
+        if self.siblings.len() <= 1 {
+            return;
+        }
+
+        let outranked = self.siblings.iter().filter(|version| self.has_better_duplicate(version));
+        let hidden: SmallVec<Dot, 0> = outranked.map(|version| version.dot).collect();
         if hidden.is_empty() {
             return;
         }
-        let (duplicates, siblings) = self.siblings.drain(..).partition::<Vec<_>, _>(|s| hidden.contains(&s.dot));
+
+        let (duplicates, siblings) =
+            self.siblings.drain(..).partition::<Vec<_>, _>(|version| hidden.contains(&version.dot));
         self.duplicates = duplicates;
         self.siblings = siblings.into();
+    }
+
+    /// Whether readers get another version of the same request instead of this one.
+    ///
+    /// The choice depends only on the set of versions, so all replicas agree. A renewal counts before the rank, because
+    /// a client may have renewed one duplicate while the other was on an absent replica.
+    fn has_better_duplicate(&self, version: &Sibling) -> bool {
+        let precedence = |version: &Sibling| (version.metadata.renewed_us, version.rank());
+        self.siblings.iter().any(|other| other.is_duplicate_of(version) && precedence(other) > precedence(version))
     }
 }

@@ -1,7 +1,18 @@
-//! The lines of a batch that is sent more than once.
+//! Keeps the lines of a batch in order when the batch is sent more than once.
 //!
-//! - **V16** The lines of a batch on one key take effect in their order, over all its attempts. A line that was refused or has
-//!   failed leaves no receipt. So the receipts of the others name their positions, and no line is applied after a later one.
+//! A batch is a list of writes, one to a line. Each line that is applied leaves its own receipt, but a line that was
+//! refused or has failed leaves none:
+//!
+//! 1. Ann's batch takes 3 from a stock, and then sets it to 10. The first line is refused, because the stock is empty,
+//!    and the second is applied.
+//! 2. Her response is lost, and she sends the batch again.
+//! 3. The first line has left no receipt, and would now succeed. The stock would be 7.
+//!
+//! So a receipt records the position of its line. Before a line without a receipt is applied, `row/retry.rs` asks
+//! [`Receipts::batch_progress`] whether a later line has taken effect, and refuses the line if so.
+//!
+//! - **V16** The lines of a batch on one key take effect in their order, over all its attempts. No line is applied
+//!   after a later one.
 
 use rondo_simulation::mutant;
 
@@ -14,20 +25,23 @@ pub struct LinePosition {
     pub batch: u64,
     /// The number of lines before this one.
     pub index: u16,
-    /// How many of those are on its key. `None` if the client has replaced some with placeholders, which name no key.
+    /// How many of the earlier lines write the same key. `None` if the client has replaced some lines with
+    /// placeholders, which name no key.
     pub rank: Option<u16>,
 }
 
 impl LinePosition {
-    /// Whether one list of lines can have both positions for the same key.
+    /// Whether two lines on one key can have these positions in the same batch.
     fn fits(self, other: Self) -> bool {
         let (first, second) = if self.index <= other.index { (self, other) } else { (other, self) };
-        let (Some(first_rank), Some(second_rank)) = (first.rank, second.rank) else { return true };
+        let Some(first_rank) = first.rank else { return true };
+        let Some(second_rank) = second.rank else { return true };
+
         if first.index == second.index {
             return first_rank == second_rank;
         }
 
-        // The first line is itself on the key, and so may be each line between the two.
+        // The rank rises by one for the first line, and by at most one for each line between the two.
         first_rank < second_rank && second_rank - first_rank <= second.index - first.index
     }
 }
@@ -37,9 +51,9 @@ impl LinePosition {
 pub enum BatchProgress {
     /// The row knows no line of the batch.
     Unknown,
-    /// It knows only earlier lines.
+    /// The row knows only earlier lines.
     Before {
-        /// The counter in the dot of the last of them.
+        /// The counter in the dot of the last of those lines.
         last_counter: u64,
     },
     /// A later line has taken effect.
@@ -76,8 +90,14 @@ impl Receipts {
         self.lines_of(line.batch).any(|(other, _)| !other.fits(line))
     }
 
+    /// The lines of this batch that have a receipt, the oldest first.
     fn lines_of(&self, batch: u64) -> impl Iterator<Item = (LinePosition, &Receipt)> {
-        let lines = self.iter().filter_map(|receipt| Some((receipt.position?, receipt)));
-        lines.filter(move |(line, _)| line.batch == batch && !mutant("keeps no order in a batch"))
+        self.iter().filter_map(move |receipt| {
+            let line = receipt.position?;
+            if mutant("keeps no order in a batch") {
+                return None;
+            }
+            (line.batch == batch).then_some((line, receipt))
+        })
     }
 }

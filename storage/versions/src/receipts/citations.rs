@@ -1,16 +1,17 @@
-//! Receipts that travel in a client's context token. Bytes: `docs/internals/formats.md`.
+//! Citations: receipts that travel in a client's context token, from the response to a read into the next write.
 //!
-//! A context names the versions that its client has seen by their dots, and a dot does not tell its request:
+//! A context names the versions that its client has seen by their dots, and a dot does not tell which request wrote it:
 //!
 //! 1. Ann PUTs `a`. Only n1 stores it, and her response is lost.
 //! 2. Bob reads `a` at n1, and PUTs `b` with that context. n2 and n3 store it.
 //! 3. Ann retries at n2, which has never seen her request, so `a` would replace `b`.
 //!
-//! Bob's context therefore carries the receipt of Ann's request, and n2 recognises the retry.
+//! Bob's context therefore *cites* the receipt of Ann's request. His write stores that receipt (`row/value.rs`), and n2
+//! recognises the retry. This file chooses the receipts that a response cites, and encodes them.
 //!
 //! - **V14** Every response cites the receipts of retried requests. A read or a refusal with versions that a majority may lack
-//!   also cites the row's latest receipts. A write with that context stores the receipts of the attempts that it replaces
-//!   without having them.
+//!   also cites the row's latest receipts. A write with that context stores the cited receipts of the attempts that it
+//!   replaces, if those attempts have not reached its replica.
 
 use rondo_simulation::mutant;
 
@@ -20,13 +21,15 @@ use crate::{ActorId, Dot, Object};
 
 /// How many retried requests a response cites at most, and how many recent ones.
 const CITED_MAX: usize = 8;
+/// How many receipts a token cites at most: the retried requests and the recent ones together.
+const CITED_TOTAL_MAX: usize = 2 * CITED_MAX;
 
-/// Cited receipts, encoded.
+/// Encoded citations. Each has only a request id and a dot; `docs/internals/formats.md` describes the bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Citations(pub Box<[u8]>);
 
 impl Citations {
-    /// Adds those of `other` that are missing, as far as there is room.
+    /// Adds the citations in `other` that are missing here, as far as there is room.
     #[must_use]
     pub fn with(&self, other: &[u8]) -> Self {
         let own = || Receipt::cited(&self.0, 0);
@@ -36,7 +39,7 @@ impl Citations {
 
     fn of(receipts: impl Iterator<Item = Receipt>) -> Self {
         let mut bytes = Vec::new();
-        for Receipt { id, dot, .. } in receipts.take(2 * CITED_MAX) {
+        for Receipt { id, dot, .. } in receipts.take(CITED_TOTAL_MAX) {
             bytes.put_u64(id);
             bytes.put_u64(dot.actor.0);
             bytes.put_u64(dot.counter);
@@ -51,7 +54,8 @@ impl Object {
         self.citable().citations()
     }
 
-    /// For a response that a majority may lack: also cites the latest attempts whose requests may still be retried.
+    /// The citations for a response with versions that a majority of the replicas may lack. A retry might not find
+    /// their receipts at a quorum, so this also cites the latest requests that may still be retried.
     pub fn weak_citations(&self, now_us: u64) -> Citations {
         let receipts = self.citable();
         let retried = receipts.citations();
@@ -65,16 +69,24 @@ impl Object {
         retried.with(&recent.0)
     }
 
-    /// Documents and registers cite nothing, because their writes fetch what their context names.
+    /// The receipts from which citations are chosen.
     fn citable(&self) -> Receipts {
-        if self.is_document() || self.register().is_some() { Receipts::default() } else { self.receipts() }
+        // A write to a document or a register first fetches the versions that its context names, and gets their
+        // receipts with them.
+        if self.is_document() || self.register().is_some() {
+            return Receipts::default();
+        }
+        self.receipts()
     }
 }
 
 impl Receipts {
     /// The [citations](Object::citations) of a plain value with these receipts.
     pub(crate) fn citations(&self) -> Citations {
-        self.cite_latest(|receipt| receipt.awaits_replica(self.settled_us) && !mutant("cites no retries"))
+        if mutant("cites no retries") {
+            return Citations::default();
+        }
+        self.cite_latest(|receipt| receipt.awaits_replica(self.settled_us))
     }
 
     fn cite_latest(&self, is_needed: impl Fn(&Receipt) -> bool) -> Citations {
@@ -84,10 +96,10 @@ impl Receipts {
 }
 
 impl Receipt {
-    /// Reads [citations](Citations), as receipts of this time.
+    /// Decodes [citations](Citations) into receipts. A citation has no time, so each receipt gets `at_us`.
     pub(crate) fn cited(citations: &[u8], at_us: u64) -> impl Iterator<Item = Self> {
         let mut reader = Reader::new(citations);
-        std::iter::from_fn(move || Self::read_cited(&mut reader, at_us)).take(2 * CITED_MAX)
+        std::iter::from_fn(move || Self::read_cited(&mut reader, at_us)).take(CITED_TOTAL_MAX)
     }
 
     fn read_cited(reader: &mut Reader<'_>, at_us: u64) -> Option<Self> {

@@ -1,6 +1,8 @@
-//! The bytes of a row's receipts. Byte table: `docs/internals/formats.md`.
+//! Encodes and decodes the receipts of a row. `docs/internals/formats.md` has the byte table.
 //!
-//! An object keeps them encoded, so an operation that does not need them does not pay for them.
+//! An object keeps its receipts encoded, so an operation that does not need them does not pay for them. A busy row has
+//! thousands, so each receipt stores its time, counter and sum as differences. The fields that later cluster versions
+//! have added come after all the receipts, in optional parts.
 
 use std::num::NonZeroU64;
 
@@ -12,12 +14,14 @@ use super::{LinePosition, Receipt, Receipts, Series};
 use crate::wire::{Reader, Sink, from_zigzag, zigzag};
 use crate::{ActorId, Dot, EnvelopeError, Object};
 
+// The flags of a receipt.
 const RETRIED: u64 = 1;
 const SUPERSEDED: u64 = 2;
 const SUM: u64 = 4;
 const TRACE: u64 = 8;
 const RESENT: u64 = 16;
-/// The index of the actor stands above the flags.
+
+/// The first varint of a receipt has its flags in this many low bits, and the index of its actor above them.
 const FLAG_BITS: u32 = 5;
 /// The smallest receipt: flags, id, time, counter.
 const RECEIPT_BYTES_MIN: usize = 1 + 8 + 1 + 1;
@@ -36,7 +40,8 @@ impl Object {
 
     /// Replaces the receipts. An object that has some can be read only from cluster version 8 on.
     pub fn set_receipts(&mut self, receipts: &Receipts) {
-        self.receipts = (*receipts != Receipts::default()).then(|| receipts.encode());
+        let is_empty = *receipts == Receipts::default();
+        self.receipts = if is_empty { None } else { Some(receipts.encode()) };
     }
 }
 
@@ -50,22 +55,24 @@ impl Receipts {
         out.put_varint(self.settled_us);
 
         out.put_varint(self.kept.len() as u64);
-        let mut previous = Previous::default();
+        let mut deltas = DeltaCoder::default();
         for receipt in &self.kept {
-            previous.put(&mut out, receipt);
+            deltas.put(&mut out, receipt);
         }
 
         self.put_optional_parts(&mut out);
         out.into()
     }
 
-    /// Only their order tells these parts apart, so each one needs all parts before it.
+    /// The optional parts have no tags, and only their order tells them apart. So if one part is needed, all the parts
+    /// before it are written too.
     fn put_optional_parts(&self, out: &mut Vec<u8>) {
         let of_clients = || self.iter().filter(|receipt| receipt.has_idempotency_key());
         let has_knows_after = self.iter().any(|receipt| receipt.knows_after != 0);
         let has_positions = has_knows_after || of_clients().any(|receipt| receipt.position.is_some());
         let has_fingerprints = has_positions || of_clients().any(|receipt| receipt.fingerprint.is_some());
-        let has_series = has_fingerprints || self.answered_us != 0 || self.iter().any(|it| it.series.is_some());
+        let has_series =
+            has_fingerprints || self.answered_us != 0 || self.iter().any(|receipt| receipt.series.is_some());
 
         if has_series {
             out.put_varint(self.answered_us);
@@ -97,11 +104,11 @@ impl Receipts {
         let settled_us = reader.varint()?;
 
         let count = reader.count(RECEIPT_BYTES_MIN)?;
-        // A write adds one more.
+        // The spare capacity is for the receipt that a write adds.
         let mut kept = Vec::with_capacity(count + 1);
-        let mut previous = Previous::default();
+        let mut deltas = DeltaCoder::default();
         for _ in 0..count {
-            kept.push(previous.read(&mut reader)?);
+            kept.push(deltas.read(&mut reader)?);
         }
 
         let mut receipts = Self { kept, forgotten: Horizons { of_nodes, of_clients }, settled_us, answered_us: 0 };
@@ -136,17 +143,19 @@ impl Receipts {
     }
 }
 
-/// What the receipts so far have had. The next one stores only its difference from that.
+/// Writes or reads the receipts in order. It remembers the previous values, from which the next receipt stores only its
+/// differences.
 #[derive(Default)]
-struct Previous {
-    /// In the order of their first use.
+struct DeltaCoder {
+    /// The actors so far, in the order of their first use. A receipt names its actor by an index into this list, and
+    /// the index just past the end announces a new actor.
     actors: SmallVec<ActorId, 8>,
     at_us: u64,
     counter: u64,
     sum: i64,
 }
 
-impl Previous {
+impl DeltaCoder {
     fn put(&mut self, out: &mut Vec<u8>, receipt: &Receipt) {
         let Receipt { at_us, id, dot, .. } = *receipt;
         let actor_index = self.actors.iter().position(|actor| *actor == dot.actor).unwrap_or(self.actors.len());
@@ -158,7 +167,8 @@ impl Previous {
 
         out.put_u64(id);
         out.put_varint(at_us - self.at_us);
-        out.put_varint(zigzag(dot.counter.wrapping_sub(self.counter_base(dot.actor, at_us)) as i64));
+        let counter_delta = dot.counter.wrapping_sub(self.counter_base(dot.actor, at_us));
+        out.put_varint(zigzag(counter_delta as i64));
         self.at_us = at_us;
         self.counter = dot.counter;
 
@@ -184,7 +194,8 @@ impl Previous {
 
         let id = reader.u64()?;
         self.at_us = self.at_us.saturating_add(reader.varint()?);
-        self.counter = self.counter_base(actor, self.at_us).wrapping_add_signed(from_zigzag(reader.varint()?));
+        let counter_delta = from_zigzag(reader.varint()?);
+        self.counter = self.counter_base(actor, self.at_us).wrapping_add_signed(counter_delta);
 
         let mut receipt = Receipt::new(id, Dot { actor, counter: self.counter }, self.at_us);
         receipt.is_retried = flags & RETRIED != 0;
@@ -204,7 +215,8 @@ impl Previous {
         Ok(receipt)
     }
 
-    /// What the counter of a dot is close to: the time of its receipt, or in a register the counter before it.
+    /// The number from which a dot's counter is stored as a difference. Ordinary counters follow the clock, so they are
+    /// close to the time of their receipt. A register's counter is close to the counter before it.
     fn counter_base(&self, actor: ActorId, at_us: u64) -> u64 {
         if actor == ActorId::REGISTER { self.counter } else { at_us }
     }

@@ -1,12 +1,25 @@
-//! When a row forgets a receipt, and what it still knows afterwards (V12).
+//! When a row forgets a receipt, and what it still knows afterwards (V12). Each write first lets its row forget.
 //!
-//! A row forgets its oldest receipts first, and notes how far it has come. A retry without a receipt is applied only if its first
-//! attempt began after that horizon. So the limits here decide how many retries are refused, but never whether one with an age
-//! counts twice.
+//! Receipts cannot stay for ever, because each write copies and sends the whole row. But forgetting one opens a race:
+//!
+//! 1. Ann adds 1 to a counter, and her response is lost.
+//! 2. Other clients write the key until the row forgets her receipt.
+//! 3. Ann retries. The row cannot tell her retry from one whose first attempt never arrived.
+//!
+//! So a row forgets its oldest receipts first, and notes how far it has come: its *horizon*. A retry tells its age, and
+//! is applied without a receipt only if its first attempt began after the horizon. The limits in this file therefore
+//! decide how many retries are refused, but never whether a retry with an age counts twice.
+//!
+//! Three more terms are used below:
+//! - A request's *window* is the time for which its receipt normally stays.
+//! - A time is *settled* once every replica has seen all that was written up to it.
+//! - A receipt *awaits a replica* if its request was retried and its time is not settled. An absent replica may hold
+//!   another attempt, and the merge will need both receipts to recognise the duplicate. Such a receipt stays even if it
+//!   is below the horizon.
 
 use rondo_simulation::mutant;
 
-use super::series::Answered;
+use super::series::AnsweredRequests;
 use super::{Receipt, Receipts};
 use crate::{ActorId, Metadata, Object, PastWrite};
 
@@ -59,6 +72,7 @@ impl Horizons {
         self.of_clients.raise(other.of_clients);
     }
 
+    /// The horizon that applies to the request with this id.
     fn of(&self, id: u64) -> Horizon {
         if Metadata::is_chosen_by_client(id) { self.of_clients } else { self.of_nodes }
     }
@@ -82,29 +96,44 @@ impl Receipt {
         self.is_retried && self.at_us > settled_us
     }
 
-    /// Whether the row may forget this receipt, which `later` ones of the same kind follow. Every replica has seen what was written
-    /// before `settled_us`.
-    fn may_go(&self, later: usize, now_us: u64, settled_us: u64) -> bool {
+    /// Whether the row may forget this receipt. `later_count` is the number of later receipts under the same horizon.
+    /// Every replica has seen what was written before `settled_us`.
+    fn may_be_forgotten(&self, later_count: usize, now_us: u64, settled_us: u64) -> bool {
+        // The row has too many receipts. This overrides all the reasons below for keeping one.
         let age_us = now_us.saturating_sub(self.at_us);
-        if later >= self.pushed_out_by(age_us) {
+        if later_count >= self.pushed_out_by(age_us) {
             return true;
         }
 
         // A register recognises its last writes however old they are.
         let is_of_register = self.dot.actor == ActorId::REGISTER;
-        if is_of_register && later < PastWrite::KEPT {
+        if is_of_register && later_count < PastWrite::KEPT {
             return false;
         }
 
-        // A first attempt cannot know whether its client or its forwarding node has tried again at a replica that is absent now.
-        // A merge needs both receipts to see the duplicate. Otherwise one attempt would come back after the other was replaced.
+        // Age alone removes no receipt that a replica may have missed, because a first attempt cannot know whether it
+        // has a duplicate:
+        //
+        // 1. A node forwards Ann's PATCH, which adds a field. n1 stores it, but is cut off and cannot respond.
+        // 2. The node asks n2, which applies the request too. Only n2 knows that it was retried.
+        // 3. Bob removes the field at n2.
+        // 4. n1 takes another write of the key, and would forget the first receipt because of its age.
+        // 5. n1 returns. The merge would find only one receipt, and the field would be back.
         let may_have_duplicate = !is_of_register && self.at_us > settled_us;
-        if may_have_duplicate && !mutant("forgets first attempts early") {
+        if may_have_duplicate {
+            if mutant("forgets first attempts early") {
+                return self.has_outlived_window(age_us);
+            }
             return false;
         }
 
+        self.has_outlived_window(age_us)
+    }
+
+    fn has_outlived_window(&self, age_us: u64) -> bool {
         let is_increment = self.has_idempotency_key() && self.amount.is_some();
-        age_us >= if is_increment { INCREMENT_WINDOW_US } else { Self::window_us(self.id) }
+        let window_us = if is_increment { INCREMENT_WINDOW_US } else { Self::window_us(self.id) };
+        age_us >= window_us
     }
 
     /// How many later receipts push this one out at this age.
@@ -113,7 +142,10 @@ impl Receipt {
     /// busier key outruns that growth at once, and its row stays small. Each write copies and sends the whole row, and no
     /// affordable number of receipts would cover the transit time of a retry there.
     fn pushed_out_by(&self, age_us: u64) -> usize {
-        if !self.has_idempotency_key() || age_us >= BUSY_WINDOW_US || mutant("keeps few receipts of a busy key") {
+        if mutant("keeps few receipts of a busy key") {
+            return Receipts::KEPT;
+        }
+        if !self.has_idempotency_key() || age_us >= BUSY_WINDOW_US {
             return Receipts::KEPT;
         }
 
@@ -125,8 +157,9 @@ impl Receipt {
 impl Object {
     /// Whether a request of this row is still within its [window](Receipt::window_us). The row is not reaped until then.
     ///
-    /// A client writes a value and loses the response, and another one deletes it. If the receipt went with the row, the first
-    /// client could not learn the outcome of its write.
+    /// 1. Ann PUTs a value, and her response is lost.
+    /// 2. Bob deletes the key.
+    /// 3. Ann retries. If her receipt had been reaped with the row, she could not learn the outcome of her write.
     pub fn awaits_retry(&self, now_us: u64) -> bool {
         self.receipts().iter().any(|receipt| receipt.at_us.saturating_add(Receipt::window_us(receipt.id)) >= now_us)
     }
@@ -139,16 +172,16 @@ impl Receipts {
     pub const KEPT_MAX: usize = 2_048;
     /// How many further receipts of retried requests can wait for an absent replica. Then retries are refused.
     pub const RETRIED_MAX: usize = 4_096;
-    /// How many of those a register has at most after a retried transaction.
+    /// How many receipts of retried requests a register has at most after a retried transaction.
     pub const RETRIED_AFTER_TRANSACTION: usize = 1_024;
 
-    /// Whether an attempt of this request from this time on may be forgotten.
+    /// Whether the row may have forgotten an attempt of this request that was made at `since_us` or later.
     pub fn may_lack_since(&self, id: u64, since_us: u64) -> bool {
         // A horizon of 0 means that nothing is forgotten.
         self.forgotten.of(id).at_us >= since_us.max(1)
     }
 
-    /// Whether an attempt of this request with a counter above this one may be forgotten.
+    /// Whether the row may have forgotten an attempt of this request whose dot has a higher counter than `counter`.
     pub(crate) fn may_lack_after(&self, id: u64, counter: u64) -> bool {
         self.forgotten.of(id).counter > counter
     }
@@ -158,7 +191,7 @@ impl Receipts {
         self.settled_us
     }
 
-    /// The time of the latest request with an `Idempotency-Key`, even if that is forgotten.
+    /// The time of the latest request with an `Idempotency-Key`, even if its receipt is forgotten.
     pub fn latest_of_clients_us(&self) -> Option<u64> {
         let kept_us = self.iter().rfind(|receipt| receipt.has_idempotency_key()).map(|receipt| receipt.at_us);
         let forgotten_us = Some(self.forgotten.of_clients.at_us).filter(|at_us| *at_us > 0);
@@ -192,13 +225,17 @@ impl Receipts {
         // The receipts that await a replica stay anyway, and have their own limit. If they counted here too, the first clients to
         // retry after a failover would push out the receipts of those that still wait.
         let awaited_after_us = self.settled_us.max(settled_us);
-        let counted = self.kept.iter().filter(|it| !answered.contains(it) && !it.awaits_replica(awaited_after_us));
+        let counted =
+            self.kept.iter().filter(|receipt| !answered.contains(receipt) && !receipt.awaits_replica(awaited_after_us));
 
-        let of_clients = horizon_of_due(counted.clone().filter(|it| it.has_idempotency_key()), now_us, settled_us);
-        let of_nodes = horizon_of_due(counted.filter(|it| !it.has_idempotency_key()), now_us, settled_us);
+        let client_receipts = counted.clone().filter(|receipt| receipt.has_idempotency_key());
+        let node_receipts = counted.filter(|receipt| !receipt.has_idempotency_key());
+        let of_clients = next_horizon(client_receipts, now_us, settled_us);
+        let of_nodes = next_horizon(node_receipts, now_us, settled_us);
         self.forgotten.join(Horizons { of_nodes, of_clients });
 
-        // This time moves only with a receipt. Otherwise every write would change it, and replicas would differ for no reason.
+        // The row's `settled_us` only ever moves to the time of a receipt. If it followed the argument, every write
+        // would change it, and replicas would differ for no reason.
         if let Some(last) = self.kept.iter().rfind(|receipt| receipt.is_retried && receipt.at_us <= settled_us) {
             self.settled_us = self.settled_us.max(last.at_us);
         }
@@ -206,11 +243,13 @@ impl Receipts {
         self.drop_forgotten(&answered);
     }
 
-    /// Drops the receipts that the row's times declare forgotten. `answered` must be that of the present receipts.
-    pub(super) fn drop_forgotten(&mut self, answered: &Answered) {
+    /// Drops the receipts that the horizons or `answered_us` mark as forgotten. `answered` must have been computed from
+    /// the present receipts.
+    pub(super) fn drop_forgotten(&mut self, answered: &AnsweredRequests) {
         let Self { kept, forgotten, settled_us, answered_us } = self;
         kept.retain(|receipt| {
-            // Its series keeps a late attempt out, so the horizon need not rise (V13).
+            // A late attempt of an answered request is refused because its series has moved on, so the horizon need
+            // not rise (V13).
             if receipt.at_us <= *answered_us && answered.contains(receipt) {
                 return false;
             }
@@ -227,12 +266,13 @@ impl Receipts {
 }
 
 /// The horizon that covers the oldest of these receipts, up to the first one that must stay.
-fn horizon_of_due<'a>(receipts: impl Iterator<Item = &'a Receipt> + Clone, now_us: u64, settled_us: u64) -> Horizon {
+fn next_horizon<'a>(receipts: impl Iterator<Item = &'a Receipt> + Clone, now_us: u64, settled_us: u64) -> Horizon {
     let mut horizon = Horizon::default();
-    let mut later = receipts.clone().count();
+    let mut later_count = receipts.clone().count();
+
     for receipt in receipts {
-        later -= 1;
-        if !receipt.may_go(later, now_us, settled_us) {
+        later_count -= 1;
+        if !receipt.may_be_forgotten(later_count, now_us, settled_us) {
             break;
         }
         horizon.raise(Horizon { at_us: receipt.at_us, counter: receipt.dot.counter });

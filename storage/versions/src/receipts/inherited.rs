@@ -1,7 +1,16 @@
-//! Receipts that a conversion carries over into the next generation of a bucket.
+//! Receipts that survive the conversion of a bucket to another mode.
 //!
-//! The dot of such a receipt means nothing there, so a retry cannot get its first response. It is refused instead. The receipt is
-//! stored under another id, which keeps it out of all rules that would take it for an attempt in this generation.
+//! A conversion copies each key into a new row in the bucket's next generation:
+//!
+//! 1. Ann writes a key, and her response is lost.
+//! 2. The bucket is converted. The key's new row has its value, but none of its old dots.
+//! 3. Ann retries. Without her receipt, the new row would apply the request a second time.
+//!
+//! So the conversion passes on the ids of recent requests, and the new row stores an *inherited* receipt for each. The
+//! old dot means nothing in the new generation, so the retry cannot get its first response, and is refused instead.
+//!
+//! An inherited receipt is stored under a masked id. That keeps it out of all the rules that would take it for an
+//! attempt in the new generation.
 
 use bytes::Bytes;
 
@@ -9,11 +18,12 @@ use super::{Receipt, Receipts};
 use crate::wire::{Reader, Sink};
 use crate::{ActorId, Dot, Metadata, Object};
 
-/// Turns the id of a request into that of its inherited receipt, and back. It leaves the highest bit, which marks the ids of clients.
+/// XOR with this mask turns a request's id into the id of its inherited receipt, and back. It leaves the highest bit
+/// alone, which marks the ids that clients have chosen.
 const ID_MASK: u64 = 0x5bd1_e995_c2b2_0000;
-/// No write has this counter.
-const COUNTER: u64 = 0;
-/// Any actor but that of registers, whose receipts are kept for longer.
+/// The counter in the dot of an inherited receipt. No write has this counter.
+const INHERITED_COUNTER: u64 = 0;
+/// The actor in that dot, in an eventual bucket. Any will do except [`ActorId::REGISTER`], whose receipts stay longer.
 const EVENTUAL_ACTOR: ActorId = ActorId(1);
 
 impl Object {
@@ -21,6 +31,7 @@ impl Object {
     /// [write of a conversion](crate::Attempt::inherited). The row must have been merged from all replicas.
     pub fn requests_to_inherit(&self, now_us: u64) -> Bytes {
         let mut receipts = self.receipts();
+        // The row has what all replicas hold, so no receipt has to wait for an absent one.
         receipts.forget(now_us, u64::MAX);
 
         let of_clients = Vec::from_iter(receipts.iter().filter(|receipt| receipt.has_idempotency_key()));
@@ -28,8 +39,10 @@ impl Object {
 
         let mut ids = Vec::new();
         for receipt in &of_clients[first..] {
-            let is_inherited = receipt.dot.counter == COUNTER;
-            ids.put_u64(if is_inherited { receipt.id ^ ID_MASK } else { receipt.id });
+            // A receipt from an earlier conversion already has a masked id.
+            let is_inherited = receipt.dot.counter == INHERITED_COUNTER;
+            let request_id = if is_inherited { receipt.id ^ ID_MASK } else { receipt.id };
+            ids.put_u64(request_id);
         }
         ids.into()
     }
@@ -39,7 +52,7 @@ impl Receipts {
     /// Adds the [requests of the last generation](Object::requests_to_inherit). `written` is the dot of the converted value.
     pub(crate) fn inherit(&mut self, requests: &[u8], written: Dot, now_us: u64) {
         let actor = if written.actor == ActorId::REGISTER { ActorId::REGISTER } else { EVENTUAL_ACTOR };
-        let dot = Dot { actor, counter: COUNTER };
+        let dot = Dot { actor, counter: INHERITED_COUNTER };
 
         let mut reader = Reader::new(requests);
         while let Ok(id) = reader.u64() {
@@ -50,7 +63,9 @@ impl Receipts {
     /// Whether a request with this `Idempotency-Key` was applied before a conversion. The content is not compared, because a bucket of
     /// documents changes the content type before the id is computed.
     pub(crate) fn has_inherited(&self, id: u64) -> bool {
-        self.iter().any(|receipt| receipt.dot.counter == COUNTER && Metadata::is_same_request(receipt.id, id ^ ID_MASK))
+        let masked_id = id ^ ID_MASK;
+        let mut inherited = self.iter().filter(|receipt| receipt.dot.counter == INHERITED_COUNTER);
+        inherited.any(|receipt| Metadata::is_same_request(receipt.id, masked_id))
     }
 }
 

@@ -1,4 +1,20 @@
-//! Requests that a client sends one after the other (Ongaro, "Consensus: bridging theory and practice", 2014, section 6.3).
+//! Series: requests that a client sends one after the other, each only once it has the response to the one before
+//! (Ongaro, "Consensus: bridging theory and practice", 2014, section 6.3).
+//!
+//! A row keeps a limited number of receipts, so one busy client could take the room of the others:
+//!
+//! 1. Ann's write waits for a node that does not respond.
+//! 2. Meanwhile Bob's program makes thousands of writes to the key, one after the other.
+//! 3. His receipts would push out Ann's, although he has all his responses and will not retry.
+//!
+//! So Bob numbers his requests. A request counts as *answered* once the row has a later one of the same series, and its
+//! receipt can then be dropped. That opens a second race:
+//!
+//! 1. Bob's request 7 waits in a frozen node, and his retry succeeds elsewhere.
+//! 2. Bob goes on to request 20, and the receipt of request 7 is dropped.
+//! 3. The frozen node wakes, and request 7 would undo the later ones.
+//!
+//! So a request without a receipt is refused if its series has moved on.
 //!
 //! - **V13** A later request of a series shows that the client has the responses to the earlier ones. Their receipts can go
 //!   without shortening the row's memory of any other request, and a late attempt of them is refused.
@@ -14,19 +30,20 @@ use super::{Receipt, Receipts};
 pub struct Series {
     /// A hash of the name that the client has chosen.
     pub name: u32,
-    /// It is higher for each request.
+    /// The number of the request. Each request of a series has a higher one than the request before.
     pub number: NonZeroU32,
 }
 
 impl Series {
-    /// The form that is stored and travels: the number stands above the name.
+    /// Packs the series for storage and messages: the number in the high 32 bits, and the name in the low ones.
     pub fn to_bits(self) -> u64 {
         u64::from(self.number.get()) << 32 | u64::from(self.name)
     }
 
-    /// Reads that form. `None` if the number is 0.
+    /// Reverses [`to_bits`](Self::to_bits). `None` if the number is 0.
     pub fn from_bits(bits: u64) -> Option<Self> {
-        Some(Self { name: bits as u32, number: NonZeroU32::new((bits >> 32) as u32)? })
+        let number = NonZeroU32::new((bits >> 32) as u32)?;
+        Some(Self { name: bits as u32, number })
     }
 
     /// Whether this is a later request of the same series.
@@ -35,10 +52,10 @@ impl Series {
     }
 }
 
-/// The requests of a row that a later one of their series follows, so that their clients have the responses. Sorted.
-pub(super) struct Answered(SmallVec<Series, 8>);
+/// The requests that are followed by a later one of the same series, so that their clients have the responses. Sorted.
+pub(super) struct AnsweredRequests(SmallVec<Series, 8>);
 
-impl Answered {
+impl AnsweredRequests {
     /// Whether the client has the response to this request, and no other attempt is known.
     pub(super) fn contains(&self, receipt: &Receipt) -> bool {
         !receipt.is_retried && receipt.series.is_some_and(|series| self.0.binary_search(&series).is_ok())
@@ -51,19 +68,26 @@ impl Receipts {
 
     /// Whether the client has gone on to a later request.
     pub(crate) fn has_passed(&self, series: Series) -> bool {
-        self.iter().filter_map(|receipt| receipt.series).any(|it| it.follows(series))
+        self.iter().filter_map(|receipt| receipt.series).any(|stored| stored.follows(series))
     }
 
-    /// Drops the receipts that this request shows to be answered, if the row has forgotten the answered ones of their time.
+    /// Drops the receipts of the earlier requests of this series, if they are no later than `answered_us`, the time up
+    /// to which the row has already dropped the answered ones.
     ///
     /// The other replicas drop them when they merge the row. If the coordinator kept them, its digest would differ from theirs.
     pub(super) fn drop_passed(&mut self, series: Series) {
-        let is_passed = |receipt: &Receipt| !receipt.is_retried && receipt.series.is_some_and(|it| series.follows(it));
-        self.kept.retain(|receipt| receipt.at_us > self.answered_us || !is_passed(receipt));
+        self.kept.retain(|receipt| {
+            if receipt.at_us > self.answered_us || receipt.is_retried {
+                return true;
+            }
+
+            let is_passed = receipt.series.is_some_and(|earlier| series.follows(earlier));
+            !is_passed
+        });
     }
 
-    /// Forgets the receipts of answered requests, except the latest. `count_to_keep` returns their number, and is called only
-    /// if there are any. Returns whether the time has risen up to which they are forgotten.
+    /// Forgets the receipts of answered requests, except the last `count_to_keep()`. That function is called only if
+    /// the row has answered requests. Returns whether `answered_us` has risen.
     pub(crate) fn forget_answered(&mut self, count_to_keep: impl FnOnce() -> usize) -> bool {
         let answered = self.answered();
         if answered.0.is_empty() {
@@ -80,12 +104,13 @@ impl Receipts {
     }
 
     /// The answered requests among the present receipts.
-    pub(super) fn answered(&self) -> Answered {
+    pub(super) fn answered(&self) -> AnsweredRequests {
         let mut all = Vec::with_capacity(self.kept.len());
         all.extend(self.iter().filter_map(|receipt| receipt.series));
         all.sort_unstable();
 
+        // Sorting has put the requests of each series next to each other, in the order of their numbers.
         let followed = all.windows(2).filter(|pair| pair[1].follows(pair[0]));
-        Answered(followed.map(|pair| pair[0]).collect())
+        AnsweredRequests(followed.map(|pair| pair[0]).collect())
     }
 }
