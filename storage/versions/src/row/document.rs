@@ -1,11 +1,15 @@
-//! A client's write of a [document](crate::document).
+//! Applies a client's write to the row of a [document](crate::document).
+//!
+//! `row.rs` first calls [`check_is_current`], to find out whether this replica knows enough for the edit, and then
+//! [`write()`]. The edit itself is made by the `document` module. This file gives it its dots, records its receipt, and
+//! builds the response.
 
-use super::{Facts, Memory, Refusal};
+use super::{Facts, Refusal, RequestHistory};
 use crate::document::{Action, Author, Edit, Footing};
 use crate::{CausalContext, Change, Dot, Metadata, Object, Receipt, Receipts, Updated};
 
 /// How many receipts of its increments a node without a quorum keeps until all replicas have seen them.
-const APART_MAX: usize = 384;
+const UNCONFIRMED_INCREMENTS_MAX: usize = 384;
 
 /// Refuses an edit that needs what the other replicas hold, unless the coordinator has already tried to get it.
 pub(super) fn check_is_current(row: &Object, change: &Change, facts: &Facts<'_>) -> Result<(), Refusal> {
@@ -13,18 +17,26 @@ pub(super) fn check_is_current(row: &Object, change: &Change, facts: &Facts<'_>)
     if change.findings.is_final {
         return Ok(());
     }
-    let mut missing = match edit.action {
+
+    let mut needed = match edit.action {
         // An increment replaces nothing, so its context does not matter.
         Action::Add(..) => CausalContext::default(),
         _ => change.context.clone().unwrap_or_default(),
     };
-    facts.stable.settle(&mut missing);
-    // A client reads a field at replica A, and removes it at replica B, where it has not arrived. An edit removes only entries that
-    // are there, so the field would stay.
-    let lacks_what_was_read = !row.context.covers(&missing);
+    facts.stable.settle(&mut needed);
+
+    // 1. A client reads a field at n1.
+    // 2. It removes the field at n2, where the field has not arrived.
+    // 3. An edit removes only entries that are in the row, so the field would stay.
+    if !row.context.covers(&needed) {
+        return Err(Refusal::Behind(needed));
+    }
+
     // The document has expired here, but another replica may have renewed it. The edit would begin an empty one.
-    let may_be_stale = || !change.has_read_replicas() && edit.needs_other_replicas(row, facts.now_us);
-    if lacks_what_was_read || may_be_stale() { Err(Refusal::Behind(missing)) } else { Ok(()) }
+    if !change.has_read_replicas() && edit.needs_other_replicas(row, facts.now_us) {
+        return Err(Refusal::Behind(needed));
+    }
+    Ok(())
 }
 
 /// Applies an edit to the document.
@@ -32,15 +44,18 @@ pub(super) fn write(
     row: &mut Object,
     change: &Change,
     edit: &Edit,
-    memory: Option<Memory>,
+    history: Option<RequestHistory>,
     facts: &Facts<'_>,
 ) -> Result<Updated, Refusal> {
     let Facts { now_us, knows_after, stable, .. } = *facts;
+
+    // An edit takes two consecutive dots: `dot` for the entries that it writes, and `head` for the document's head.
     let first = facts.fresh_dot(row, change.context.as_ref().unwrap_or(&CausalContext::default()))?;
     let head = facts.fresh_dot(row, &[first].into_iter().collect())?;
-    // Writes of other keys may have taken counters in between. They are still new for this key.
+    // Writes of other keys may have taken counters between `first` and `head`. Those are still new for this key.
     let dot = Dot { counter: head.counter - 1, ..head };
     assert!(dot.counter >= first.counter, "invariant: both dots of an edit are new");
+
     let author = Author {
         dot,
         head,
@@ -59,11 +74,13 @@ pub(super) fn write(
         agreed_us: stable.expired_us,
     };
     let (context, receipt) = row.edit_on(edit, &author, footing).map_err(Refusal::Document)?;
-    if let Some(mut memory) = memory {
-        let is_retried = author.is_apart && may_have_duplicate(&receipt, change, &memory.receipts);
-        memory.keep(change, Receipt { is_retried, ..receipt });
-        row.set_receipts(&memory.receipts);
+
+    if let Some(mut history) = history {
+        let is_retried = author.is_apart && may_have_duplicate(&receipt, change, &history.receipts);
+        history.record(change, Receipt { is_retried, ..receipt });
+        row.set_receipts(&history.receipts);
     }
+
     let live = row.live(now_us).next();
     Ok(Updated {
         object: row.encode(),
@@ -82,28 +99,50 @@ pub(super) fn write(
 
 /// Replaces the document with the merge of all versions of the write, as if they were concurrent.
 pub(super) fn write_all(row: &mut Object, change: &Change, facts: &Facts<'_>) -> Result<Updated, Refusal> {
+    let own_version = Change { beside: None, ..change.clone() };
+
     let mut written: Option<Updated> = None;
-    for version in change.writes_beside().chain([Change { beside: None, ..change.clone() }]) {
-        // The first version has seen everything, and the others nothing.
-        let version = Change { context: written.as_ref().map(|_| CausalContext::default()), ..version };
+    for version in change.writes_beside().chain([own_version]) {
+        // The first version is a blind write, which replaces everything. The others have an empty context, so they
+        // replace nothing.
+        let context = if written.is_none() { None } else { Some(CausalContext::default()) };
+        let version = Change { context, ..version };
         let Some(edit) = &version.edit else { continue };
-        let memory = Memory::if_needed(row, &version, facts);
-        let mut updated = write(row, &version, edit, memory, facts)?;
-        written.iter().for_each(|earlier| updated.context.join(&earlier.context));
+
+        let history = RequestHistory::if_needed(row, &version, facts);
+        let mut updated = write(row, &version, edit, history, facts)?;
+
+        // The context in the response covers all the versions.
+        if let Some(earlier) = &written {
+            updated.context.join(&earlier.context);
+        }
         written = Some(updated);
     }
     Ok(written.expect("invariant: the write itself has an edit"))
 }
 
-/// Whether a node that misses a replica keeps this receipt like the receipt of a retry: until all replicas have seen it.
+/// Whether a node that cannot reach some replica keeps this receipt as it would keep the receipt of a retry: until all
+/// replicas have seen it.
 ///
-/// A client sends an increment to one side of a partition, loses the response, and retries it on the other side. If the first side
-/// has forgotten its receipt when the sides meet, because the counter is busy, the increment counts twice.
+/// 1. Ann sends an increment to one side of a network partition, and her response is lost.
+/// 2. She retries on the other side, which applies the increment too.
+/// 3. The counter is busy, so the first side would forget her receipt.
+/// 4. The sides meet. The merge would find only one receipt, and the increment would count twice.
 fn may_have_duplicate(receipt: &Receipt, change: &Change, receipts: &Receipts) -> bool {
     let is_increment = receipt.amount.is_some();
-    // A retry finds the receipt at a quorum.
-    let is_on_one_side = !change.knows_quorum();
+    if !is_increment {
+        return false;
+    }
+
+    // If the write reaches a quorum, a retry finds its receipt there.
+    if change.knows_quorum() {
+        return false;
+    }
+
     // In a series, the client's next request tells whether the receipt is needed.
-    let is_outside_series = change.attempt.series.is_none();
-    is_increment && is_on_one_side && is_outside_series && receipts.awaiting_replica().count() < APART_MAX
+    if change.attempt.series.is_some() {
+        return false;
+    }
+
+    receipts.awaiting_replica().count() < UNCONFIRMED_INCREMENTS_MAX
 }

@@ -1,11 +1,15 @@
-//! What the rules know beside the row and the write.
+//! What the rules for a write need to know about the node: the time, its storage instance, and what all replicas have
+//! seen.
+//!
+//! The rules in [`row`](super) are pure functions, so the store collects these [`Facts`] and passes them with each
+//! write. This file also creates the write's dot from them.
 
 use super::Refusal;
 use crate::{ActorId, CausalContext, Dot, Expiration, Object, StableContext};
 
-/// The maximum distance, in µs, by which new counters follow the counters of other instances ahead of the local wall
-/// clock. With clocks that agree to a minute, a write that follows another has the higher counter. A wrong clock does
-/// not spread.
+/// A new counter is placed above the counters of other storage instances, unless those are more than this many µs ahead
+/// of the local clock. So if clocks agree to a minute, a write that follows another has the higher counter, and a
+/// clock that is further off does not spread its error.
 const DRIFT_US_MAX: u64 = 60_000_000;
 
 /// What the node that carries out a write knows at that moment.
@@ -15,23 +19,24 @@ pub struct Facts<'a> {
     pub now_us: u64,
     /// The storage instance under which the node makes dots.
     pub actor: ActorId,
-    /// The row has every write of this instance with a higher counter. 0 for a replica, which keeps all that it wrote.
+    /// The row has every write of this storage instance whose counter is higher than this. It is 0 for a replica, which
+    /// keeps all that it wrote. A fallback forgets its writes once it has handed them over.
     pub knows_after: u64,
     /// What every replica of the key has seen.
     pub stable: &'a StableContext,
     /// The stable context that will hold once the node has copied the key's partition, if it is copying that.
     pub expected: Option<&'a StableContext>,
-    /// Whether rows may have the formats of cluster version 8.
+    /// Whether rows may have the formats of cluster version 8, which include receipts.
     pub has_exact_writes: bool,
     /// Whether receipts may store [`knows_after`](crate::Receipt::knows_after), as from cluster version 11 on.
     pub has_fallback_receipts: bool,
     /// Whether the node has every write of the key that it once acknowledged.
     pub is_trusted: bool,
-    /// The facts that have a cost.
+    /// The facts that are looked up only on demand.
     pub node: &'a dyn Node,
 }
 
-/// The facts that take a lock or a look at a clock. The rules ask for them only if a write needs them.
+/// The facts for which the store must take a lock or read a clock. The rules ask for them only if a write needs them.
 pub trait Node {
     /// A counter for a new dot: above `above` and all earlier ones, and near `now_us` if that is higher. `None` if none is left.
     fn next_counter(&self, above: u64, now_us: u64) -> Option<u64>;
@@ -42,11 +47,11 @@ pub trait Node {
     /// A time that no member's clock has passed, if this node's shows `now_us`.
     fn fastest_us(&self, now_us: u64) -> u64;
 
-    /// Whether the node keeps a hint in the key's partition. Then a replica misses writes.
+    /// Whether the node keeps a hint in the key's partition, which means that a replica is missing writes.
     fn keeps_hints(&self) -> bool;
 
-    /// The time before which receipts of clients may have gone with an earlier row of the key. No row with a receipt from
-    /// `reapable_us` on was reaped.
+    /// The time before which receipts of requests with an `Idempotency-Key` may have been reaped with an earlier row of
+    /// the key. The caller knows that no row with a receipt from `reapable_us` or later was reaped.
     fn removed_until_us(&self, reapable_us: u64) -> u64;
 
     /// Whether the key is known to have had this request in a generation that has ended.
@@ -59,8 +64,11 @@ pub trait Node {
 }
 
 impl Facts<'_> {
-    /// Whether the row may have receipts. Another replica may have learnt of cluster version 8 first, and have sent a row in its
-    /// format. A write in the earlier format would then leave no receipt, and its retry would be carried out again.
+    /// Whether a write to this row leaves a receipt, as it does from cluster version 8 on.
+    ///
+    /// The row itself can show that the cluster is that far, because another replica may have learnt of the version
+    /// first and sent a row in the new format. A write in the old format would then leave no receipt, and its retry
+    /// would be applied again.
     pub(super) fn keeps_receipts(&self, row: &Object) -> bool {
         row.has_receipts() || self.has_exact_writes || row.has_lineage()
     }
@@ -69,9 +77,13 @@ impl Facts<'_> {
     /// those in the client's context `seen`.
     pub(super) fn fresh_dot(&self, row: &Object, seen: &CausalContext) -> Result<Dot, Refusal> {
         let own = row.context.highest(self.actor).max(seen.highest(self.actor));
-        let others = row.context.actors().chain(seen.actors()).map(|(_, counter)| counter).max().unwrap_or(0);
-        let above = own.max(others.min(self.now_us.saturating_add(DRIFT_US_MAX)));
+        let counters = row.context.actors().chain(seen.actors()).map(|(_, counter)| counter);
+        let highest_of_all = counters.max().unwrap_or(0);
+
+        let drift_limit = self.now_us.saturating_add(DRIFT_US_MAX);
+        let above = own.max(highest_of_all.min(drift_limit));
         let counter = self.node.next_counter(above, self.now_us).ok_or(Refusal::NoDotLeft)?;
+
         // Every replica would take a write under a used dot for one that it has seen, and drop it.
         assert!(counter > own, "invariant: a dot is never used twice");
         Ok(Dot { actor: self.actor, counter })
@@ -83,13 +95,18 @@ impl Facts<'_> {
         if count == 0 {
             return Ok(first);
         }
-        // Writes of other keys may take counters in between.
+
+        // Writes of other keys may take counters in between, but those counters are still new for this key.
         let above = first.counter.saturating_add(count as u64 - 1);
-        Ok(Dot { counter: self.node.next_counter(above, self.now_us).ok_or(Refusal::NoDotLeft)?, ..first })
+        let counter = self.node.next_counter(above, self.now_us).ok_or(Refusal::NoDotLeft)?;
+        Ok(Dot { counter, ..first })
     }
 
     /// When a value with this TTL expires if it is written now, in µs since 1970. 0 means never.
     pub(super) fn expires_us(&self, expiration: Option<Expiration>) -> u64 {
-        expiration.map_or(0, |expiration| expiration.after(self.node.ttl_begins_us(self.now_us)))
+        match expiration {
+            Some(expiration) => expiration.after(self.node.ttl_begins_us(self.now_us)),
+            None => 0,
+        }
     }
 }

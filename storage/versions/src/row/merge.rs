@@ -1,4 +1,11 @@
-//! A replica's write: an object from another node meets the row.
+//! Merges an object from another node into this replica's row.
+//!
+//! The store calls [`merge`] for replicated writes, hints, repairs and partition copies. It adds two things to
+//! [`Object::merge`]:
+//!
+//! - It keeps out versions that were replaced so long ago that the row no longer shows it. For that it uses the
+//!   partition's stable context: the writes that every replica has seen.
+//! - It reports whether one side already had everything, so that the store can skip the write or the encoding.
 
 use rondo_ring::ReplicationFactor;
 use rondo_simulation::mutant;
@@ -36,10 +43,10 @@ pub enum Sender {
     Witness,
 }
 
-/// The row on which the write was built that an object brings.
+/// The row to which the coordinator applied the write that produced the incoming object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Base {
-    /// Nothing is known of it.
+    /// Nothing is known about that row.
     Unknown,
     /// It is the row that this replica holds, and the object [includes its receipts](super::Applied::includes_old_receipts).
     HeldRow,
@@ -55,11 +62,11 @@ pub enum Merged {
         /// See [`Object::concurrent_with`].
         concurrent: ConcurrentDots,
     },
-    /// The object that has arrived takes the place of the row.
+    /// The incoming object takes the place of the row.
     Replaced {
         /// The new row.
         row: Object,
-        /// Whether the object has lost nothing, so that the envelope in which it came can be stored.
+        /// Whether nothing was removed from the object, so that the envelope in which it came can be stored as it is.
         is_as_sent: bool,
     },
     /// Each had something that the other lacked.
@@ -85,26 +92,31 @@ pub fn merge(
     if may_be_late && may_be_replaced(&incoming, row.object(), expected) {
         return Err(Refusal::Late);
     }
-    let Lost { by_row, by_incoming } = drop_settled(&mut row, &mut incoming, sender, stable);
-    Ok(match row {
-        Row::Missing if incoming.dots().next().is_none() => Merged::Missing,
-        Row::Missing | Row::Unreadable => Merged::Replaced { row: incoming, is_as_sent: !by_incoming },
-        Row::Found(held) if !by_row && held.dominates(&incoming) => {
-            Merged::Unchanged { concurrent: held.concurrent_with(&incoming) }
-        }
-        Row::Found(held) if replaces(&incoming, &held, base) => {
-            Merged::Replaced { row: incoming, is_as_sent: !by_incoming }
-        }
-        Row::Found(mut row) => {
-            row.merge(incoming.clone());
-            debug_assert!(row.generation > incoming.generation || row.context.covers(&incoming.context));
-            let concurrent = row.concurrent_with(&incoming);
-            Merged::Joined { row, concurrent }
-        }
-    })
+
+    let trimmed = drop_settled(&mut row, &mut incoming, sender, stable);
+    let is_as_sent = !trimmed.incoming;
+
+    let mut held = match row {
+        Row::Missing if incoming.dots().next().is_none() => return Ok(Merged::Missing),
+        Row::Missing | Row::Unreadable => return Ok(Merged::Replaced { row: incoming, is_as_sent }),
+        Row::Found(held) => held,
+    };
+
+    // A row that was trimmed has changed, even if the incoming object brings nothing new.
+    if !trimmed.row && held.dominates(&incoming) {
+        return Ok(Merged::Unchanged { concurrent: held.concurrent_with(&incoming) });
+    }
+    if replaces(&incoming, &held, base) {
+        return Ok(Merged::Replaced { row: incoming, is_as_sent });
+    }
+
+    held.merge(incoming.clone());
+    debug_assert!(held.generation > incoming.generation || held.context.covers(&incoming.context));
+    let concurrent = held.concurrent_with(&incoming);
+    Ok(Merged::Joined { row: held, concurrent })
 }
 
-/// Whether the object that arrives has all that the row has.
+/// Whether the incoming object has all that the row has.
 fn replaces(incoming: &Object, held: &Object, base: Base) -> bool {
     match base {
         Base::Unknown => incoming.dominates(held),
@@ -112,15 +124,20 @@ fn replaces(incoming: &Object, held: &Object, base: Base) -> bool {
     }
 }
 
-/// Merges what the other replicas have told the coordinator of a client's write. Returns whether any of it was new.
+/// Before a client's write, merges what its coordinator has read from the other replicas. Returns whether any of it was
+/// new.
 pub(super) fn learn(row: &mut Object, learnt: &Object, facts: &Facts<'_>) -> Result<bool, Refusal> {
     // The bucket has changed its mode since the read. Nothing of another generation may get into the row.
-    if learnt.generation != row.generation || row.dominates(learnt) {
+    if learnt.generation != row.generation {
+        return Ok(false);
+    }
+    if row.dominates(learnt) {
         return Ok(false);
     }
     if may_be_replaced(learnt, Some(row), facts.expected) {
         return Err(Refusal::Late);
     }
+
     let mut learnt = learnt.clone();
     facts.stable.drop_replaced(&mut learnt, row);
     row.merge(learnt);
@@ -129,8 +146,12 @@ pub(super) fn learn(row: &mut Object, learnt: &Object, facts: &Facts<'_>) -> Res
 
 /// Whether the versions of an object may have been replaced, although this node cannot tell yet.
 ///
-/// A value is deleted, and all replicas reap its row. A new replica begins to copy the partition, and gets the value from an old hint.
-/// No tombstone will ever arrive, so clients would read the value again. If it was not replaced, the copy brings it.
+/// 1. A value is deleted, and all replicas reap its row.
+/// 2. A new replica begins to copy the partition, and gets the value from an old hint.
+/// 3. No tombstone will ever arrive, so clients would read the value again.
+///
+/// `expected` is the stable context that will hold after the copy. It is safe to refuse the versions that it covers: if
+/// they were not replaced, the copy brings them.
 fn may_be_replaced(incoming: &Object, held: Option<&Object>, expected: Option<&StableContext>) -> bool {
     let Some(expected) = expected else { return false };
     let is_old = incoming.dots().all(|dot| expected.seen.contains(dot));
@@ -138,37 +159,46 @@ fn may_be_replaced(incoming: &Object, held: Option<&Object>, expected: Option<&S
     is_old && !is_known
 }
 
-/// Which of the two objects of a merge have lost something to the stable context.
+/// From which of the two objects [`drop_settled`] has removed something.
 #[derive(Default)]
-struct Lost {
-    by_row: bool,
-    by_incoming: bool,
+struct Trimmed {
+    row: bool,
+    incoming: bool,
 }
 
-/// Removes the instances that write no more from both objects, and from the one that arrives what was replaced here.
+/// Removes the incoming versions that were replaced here long ago. Also removes the storage instances that no longer
+/// write from the contexts of both objects.
 ///
-/// A value is deleted, every replica sees that, and the row is reaped. Then a hint or an old disk brings the value. The stable context
-/// is all that is left of the delete. Without it, clients would read the value again.
-fn drop_settled(row: &mut Row, incoming: &mut Object, sender: Sender, stable: &StableContext) -> Lost {
+/// 1. A value is deleted, every replica sees the delete, and the row is reaped.
+/// 2. A hint or an old disk brings the value back.
+/// 3. Only the stable context still shows that this replica has seen the value. Without it, clients would read the
+///    value again.
+fn drop_settled(row: &mut Row, incoming: &mut Object, sender: Sender, stable: &StableContext) -> Trimmed {
     if mutant("takes what was replaced") {
-        return Lost::default();
+        return Trimmed::default();
     }
-    let lacks_only_replaced = match (&*row, sender) {
+
+    // Whether a version must have been replaced if the stable context covers it and the row lacks it.
+    let absent_means_replaced = match (&*row, sender) {
         // This node has lost writes, or has yet to get them. It would drop acknowledged ones.
         (Row::Unreadable, _) | (_, Sender::Source) => false,
         // Of two versions of a register, the merge keeps the greater one by itself.
         (Row::Found(held), Sender::Leader { .. } | Sender::Witness) => held.register().is_none(),
         (Row::Found(_), Sender::Any) | (Row::Missing, _) => true,
     };
-    let (by_row, held) = match row {
-        Row::Found(held) => (stable.forget_actors(held, incoming), &*held),
-        Row::Missing | Row::Unreadable => (false, &Object::default()),
+
+    let mut trimmed = Trimmed::default();
+    let held = match row {
+        Row::Found(held) => {
+            trimmed.row = stable.forget_actors(held, incoming);
+            &*held
+        }
+        Row::Missing | Row::Unreadable => &Object::default(),
     };
-    let by_incoming = match lacks_only_replaced {
-        true => stable.drop_replaced(incoming, held),
-        false => stable.forget_actors(incoming, held),
-    };
-    Lost { by_row, by_incoming }
+
+    trimmed.incoming =
+        if absent_means_replaced { stable.drop_replaced(incoming, held) } else { stable.forget_actors(incoming, held) };
+    trimmed
 }
 
 impl Row {

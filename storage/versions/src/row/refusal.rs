@@ -1,4 +1,4 @@
-//! Why the rules refuse a write or a merge.
+//! The reasons for which the rules in [`row`](super) refuse a write or a merge.
 
 use crate::document::DocumentError;
 use crate::{CausalContext, Citations, ETag};
@@ -28,17 +28,18 @@ pub enum Refusal {
     },
     /// The edit of a document is not possible.
     Document(DocumentError),
-    /// The write needs what the other replicas hold, at least this context. The coordinator reads them, and tries again.
+    /// The write cannot be decided without the versions on the other replicas, including at least those in this
+    /// context. The coordinator reads them, and tries again.
     Behind(CausalContext),
-    /// An earlier request had the same `Idempotency-Key` and another content.
+    /// An earlier request had the same `Idempotency-Key` but different content.
     IdempotencyKeyReused,
     /// An earlier attempt of the request may have been carried out, and its receipt is forgotten (V12).
     OutcomeForgotten,
     /// A later line of the same batch has taken effect (V16).
     Overtaken,
-    /// The node may lack writes of the key, so it cannot judge a condition.
+    /// The node may have lost writes of the key, so it cannot evaluate a condition.
     Distrusted,
-    /// The object that arrives may have been replaced. The node cannot tell until it has copied the partition.
+    /// The incoming versions may have been replaced long ago. The node cannot tell until it has copied the partition.
     Late,
     /// The counters in the row or in the client's context are so high that no dot is left above them.
     NoDotLeft,

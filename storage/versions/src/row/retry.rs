@@ -1,6 +1,24 @@
-//! Recognises a request that was applied before, by the [receipts](crate::receipts) of its row.
+//! Decides, before a write is applied, whether its request was applied before.
 //!
-//! `docs/internals/retries.md` tells the race behind each rule. `retry/content.rs` compares a request with a stored version, and
+//! A client that gets no response sends its write again, and a forwarding node tries another replica. So one *request*
+//! can have several *attempts*, which share an id. Each attempt that is applied leaves a [receipt](crate::receipts) in
+//! the row. A write loads the receipts into a [`RequestHistory`], which gives one of three results:
+//!
+//! - The row has a receipt of the request. The attempt gets the first response again, and adds no version (V10).
+//! - The row has no receipt, and cannot have forgotten one. The attempt is applied, and leaves its own receipt.
+//! - The row has no receipt, but may have forgotten one. The attempt is refused as `OutcomeForgotten` (V12).
+//!
+//! The third result is for this race:
+//!
+//! 1. Ann adds 1 to a counter, and her response is lost.
+//! 2. Other clients write the key until the row forgets her receipt.
+//! 3. Ann retries, and her increment would count twice.
+//!
+//! A row knows up to which time it has forgotten receipts, its *horizon*. A retry says when its first attempt began,
+//! and is applied only if that was after the horizon.
+//!
+//! Writes to eventual buckets enter at [`RequestHistory::replay`], and writes to registers at
+//! [`RequestHistory::check_attempt`]. `retry/content.rs` compares a request with a stored version, and
 //! `retry/progress.rs` has the few requests that are applied again in spite of their receipt.
 
 mod content;
@@ -10,86 +28,101 @@ use rondo_simulation::{mutant, reached};
 
 pub(super) use content::{has_only_id_of, under_stored_id, would_write};
 pub(super) use progress::renews_again;
-use progress::{Progress, progress};
+use progress::{RequestProgress, progress};
 
 use super::{Facts, Refusal, answer};
 use crate::document::Action;
 use crate::{Attempt, BatchProgress, Change, Dot, Metadata, Object, Receipt, Receipts, Updated};
 
-/// The receipts of a row while a write changes it.
+/// The decoded receipts of a row, for the duration of one write. The write consults them, adds its own receipt, and
+/// stores them in the row again.
 #[derive(Debug)]
-pub(super) struct Memory {
+pub(super) struct RequestHistory {
     pub(super) receipts: Receipts,
-    /// Whether a merge with the row as it was is certain to change nothing in these receipts, even after the write has left its own.
-    pub(super) includes_row: bool,
+    /// Whether merging the row's old receipts into these is certain to change nothing, even after the write has added
+    /// its own. A replica that holds the old row can then skip that comparison, which is most of the work of a merge.
+    pub(super) includes_old_receipts: bool,
     now_us: u64,
     /// Every replica has seen what was written before this time.
     settled_us: u64,
-    /// [`Facts::knows_after`], or 0 if receipts cannot store that yet.
+    /// The counter up to which this node, if it is a fallback, may have forgotten its own writes
+    /// ([`Facts::knows_after`]). 0 while the cluster version does not let receipts store it.
     knows_after: u64,
 }
 
-impl Memory {
-    /// What the row still remembers at this time.
+impl RequestHistory {
+    /// Loads the receipts that the row still remembers at this time.
     pub(super) fn of(row: &Object, facts: &Facts<'_>) -> Self {
-        Self::before(None, row, facts)
+        Self::load(None, row, facts)
     }
 
-    /// Like [`of`](Self::of), but `None` for a write that has nothing to do with receipts.
+    /// Like [`of`](Self::of), but `None` if the row has no receipts and the write will add none.
     pub(super) fn if_needed(row: &Object, change: &Change, facts: &Facts<'_>) -> Option<Self> {
         let brings_receipts = !change.attempt.citations.is_empty();
         let leaves_receipt = change.request_id().is_some() && facts.keeps_receipts(row);
         if !row.has_receipts() && !brings_receipts && !leaves_receipt {
             return None;
         }
-        Some(Self::before(Some(change), row, facts))
+        Some(Self::load(Some(change), row, facts))
     }
 
-    /// What the row remembers before a write, if that is known.
-    fn before(change: Option<&Change>, row: &Object, facts: &Facts<'_>) -> Self {
+    /// Decodes the row's receipts, and forgets those that are due. `change` is the write that follows, if it is known.
+    fn load(change: Option<&Change>, row: &Object, facts: &Facts<'_>) -> Self {
         let now_us = facts.now_us;
         let settled_us = facts.stable.expired_us;
+
+        // Before cluster version 8, a register listed its past writes in its version instead.
         let mut receipts = match row.register() {
             Some(version) if !row.has_receipts() => Receipts::of_past_writes(&version.metadata.past_writes),
             _ => row.receipts(),
         };
         let is_new_request = change.is_some_and(|change| adds_only_new_receipt(change, &receipts));
 
-        let count = receipts.iter().count();
+        let count_before = receipts.iter().count();
         receipts.forget(now_us, settled_us);
-        let has_forgotten_old = receipts.iter().count() < count;
+        let has_forgotten_old = receipts.iter().count() < count_before;
 
-        // Only an absent replica can hide an attempt for long.
+        // A request is answered once its client has sent a later one of the same series. Few of those receipts need to
+        // stay, unless a replica is absent: only there can another attempt stay hidden for long.
         let answered_kept = || if facts.node.keeps_hints() { Receipts::KEPT } else { Receipts::ANSWERED_KEPT };
         let has_forgotten_answered = receipts.forget_answered(answered_kept);
 
-        // An old receipt may have been the only one to show that another request is answered. A merge would drop that one too.
+        // A receipt that was just forgotten may have been the only one to show that another request is answered. That
+        // request's receipt then stays here, but a merge with the old row would drop it.
         let may_keep_answered = has_forgotten_old && has_forgotten_answered;
-        let includes_row = row.has_receipts() && is_new_request && !may_keep_answered;
+        let includes_old_receipts = row.has_receipts() && is_new_request && !may_keep_answered;
 
         let knows_after = if facts.has_fallback_receipts { facts.knows_after } else { 0 };
-        Self { receipts, includes_row, now_us, settled_us, knows_after }
+        Self { receipts, includes_old_receipts, now_us, settled_us, knows_after }
     }
 
-    /// The receipt of an earlier attempt of the write (V10). A late attempt of a request that is over is refused (V13).
-    pub(super) fn find(&self, change: &Change, facts: &Facts<'_>) -> Result<Option<Receipt>, Refusal> {
+    /// Returns the receipt of an earlier attempt of the write, if the row has one (V10).
+    ///
+    /// Fails if the `Idempotency-Key` was used for another request, or if the request is known to be over although its
+    /// receipt is gone. It does not look at the horizon.
+    pub(super) fn find_receipt(&self, change: &Change, facts: &Facts<'_>) -> Result<Option<Receipt>, Refusal> {
         let Some(id) = change.request_id() else { return Ok(None) };
         let Attempt { series, position, fingerprint, .. } = change.attempt;
+
+        // The client has sent a different batch under the same `Idempotency-Key`.
         if position.is_some_and(|line| self.receipts.has_other_order(line)) {
             return Err(Refusal::IdempotencyKeyReused);
         }
 
         if let Some(earlier) = self.receipts.of(id) {
-            // Two different requests can have the same id, because it has only short hashes of the key and the content. The second
-            // one would get the response of the first, and its increment or its value would be lost.
+            // Two different requests can have the same id, because it holds only short hashes of the key and the
+            // content. The second would get the response of the first, and its increment or its value would be lost.
             return match (earlier.fingerprint, fingerprint) {
-                (Some(its), Some(own)) if its != own => Err(Refusal::IdempotencyKeyReused),
+                (Some(stored), Some(sent)) if stored != sent => Err(Refusal::IdempotencyKeyReused),
                 _ => Ok(Some(earlier)),
             };
         }
 
-        // This attempt has waited in a frozen node. Its client got the response of another one and went on with its series, which
-        // let the receipt go. The attempt would undo what the client has written since.
+        // A request is refused if its series has moved on (V13):
+        //
+        // 1. Bob's request 7 waits in a frozen node, and his retry succeeds elsewhere.
+        // 2. Bob goes on to request 20, and the receipt of request 7 is dropped.
+        // 3. The frozen node wakes, and request 7 would undo the later ones.
         if series.is_some_and(|series| self.receipts.has_passed(series)) {
             reached("refused late attempts");
             return Err(Refusal::OutcomeForgotten);
@@ -100,7 +133,7 @@ impl Memory {
             return Err(Refusal::OutcomeForgotten);
         }
 
-        // The first attempt was applied before the bucket was converted.
+        // The first attempt was applied before the bucket was converted, so its response can no longer be given.
         if self.receipts.has_inherited(id) && !change.may_renew_again() {
             reached("retries from before a conversion");
             return Err(Refusal::OutcomeForgotten);
@@ -108,16 +141,20 @@ impl Memory {
         Ok(None)
     }
 
-    /// Like [`find`](Self::find), but also refuses an attempt that might count twice (V12), or that would come after a later line
-    /// of its batch (V16).
-    pub(super) fn recall(&self, change: &Change, facts: &Facts<'_>) -> Result<Option<Receipt>, Refusal> {
+    /// Returns the receipt of an earlier attempt, or `None` if the write can safely be applied as a new one.
+    ///
+    /// Beyond [`find_receipt`](Self::find_receipt), it refuses a retry that might count twice (V12), and a line of a
+    /// batch that would take effect after a later line (V16).
+    pub(super) fn check_attempt(&self, change: &Change, facts: &Facts<'_>) -> Result<Option<Receipt>, Refusal> {
         let Some(id) = change.request_id() else { return Ok(None) };
         if mutant("recalls no request") {
             return Ok(None);
         }
 
-        let earlier = self.find(change, facts)?;
-        let is_next_line = earlier.is_none() && self.is_next_line(id, change)?;
+        let earlier = self.find_receipt(change, facts)?;
+        let is_next_line = earlier.is_none() && self.check_batch_line(id, change)?;
+
+        // The remaining rules apply only to an attempt that is marked as a retry.
         if !change.attempt.is_repeated {
             return Ok(earlier);
         }
@@ -125,9 +162,11 @@ impl Memory {
         let may_count_twice =
             earlier.is_none() && !is_next_line && self.may_have_forgotten(id, change.attempt.since_us, facts);
 
-        // The receipt of a retried request must stay until every replica has seen it. If there is no room for that, an attempt on
-        // an absent replica could come back after its value was replaced.
-        let has_room = earlier.is_some_and(|earlier| earlier.is_retried) || !self.receipts.is_full();
+        // The receipt of a retried request must stay until every replica has seen it, or an attempt on an absent
+        // replica could come back after its value was replaced. Only so many can wait, but a receipt that is already
+        // marked as retried needs no further room.
+        let is_already_retried = earlier.is_some_and(|earlier| earlier.is_retried);
+        let has_room = is_already_retried || !self.receipts.is_full();
 
         if may_count_twice || !has_room {
             reached("refused retries");
@@ -136,9 +175,12 @@ impl Memory {
         Ok(earlier)
     }
 
-    /// Whether a line without a receipt is known to be new, whatever the row has forgotten: its receipt would have outlasted the
-    /// receipt of the line before it. So a long batch can go on where its first attempt stopped. An error if the line is too late.
-    fn is_next_line(&self, id: u64, change: &Change) -> Result<bool, Refusal> {
+    /// Checks a line of a batch that has no receipt. Fails if a later line has taken effect (V16).
+    ///
+    /// Returns true if the line is certainly new, however old the batch is. That is so if the row has the receipt of an
+    /// earlier line and has forgotten nothing later, because this line's receipt would have outlasted that one. So the
+    /// retry of a long batch can go on where the first attempt stopped.
+    fn check_batch_line(&self, id: u64, change: &Change) -> Result<bool, Refusal> {
         let Attempt { is_resent, since_us, position, .. } = change.attempt;
         let Some(line) = position else { return Ok(false) };
 
@@ -148,10 +190,15 @@ impl Memory {
             BatchProgress::OtherLines => Err(Refusal::IdempotencyKeyReused),
             BatchProgress::Beyond { oldest_us } => {
                 reached("overtaken lines");
-                // A retry that does not tell its age is within the window.
+
+                // The line is refused either way, but `Overtaken` promises that it was never applied. If the client has
+                // not told the age of its retry, the first attempt is assumed to be at most one retry window older
+                // than the batch's oldest receipt.
                 let since_us = if is_resent { since_us } else { oldest_us.saturating_sub(Receipt::window_us(id)) };
-                let may_have_counted = self.receipts.may_lack_since(id, since_us);
-                Err(if may_have_counted { Refusal::OutcomeForgotten } else { Refusal::Overtaken })
+                if self.receipts.may_lack_since(id, since_us) {
+                    return Err(Refusal::OutcomeForgotten);
+                }
+                Err(Refusal::Overtaken)
             }
         }
     }
@@ -163,15 +210,27 @@ impl Memory {
             return true;
         }
 
-        // A row that was removed has taken its receipts with it. For the requests of clients, the store notes how recent they were.
-        let reapable_us = self.settled_us.min(self.now_us.saturating_sub(Receipt::window_us(id)));
+        // The receipt may also have gone with an earlier row of the key:
+        //
+        // 1. Ann PUTs `a`, and her response is lost. Bob deletes the key.
+        // 2. The replicas reap the row, and its horizon goes with it.
+        // 3. Ann retries, and `a` would be back.
+        //
+        // A row is reaped only once every replica has seen its receipts and their retry windows have passed. For
+        // requests with an `Idempotency-Key`, the store also notes how recent the receipts of reaped rows were.
+        let window_start_us = self.now_us.saturating_sub(Receipt::window_us(id));
+        let reapable_us = self.settled_us.min(window_start_us);
         let removed_until_us =
             if Metadata::is_chosen_by_client(id) { facts.node.removed_until_us(reapable_us) } else { reapable_us };
         since_us < removed_until_us
     }
 
-    /// Whether a retry of this first attempt may have been applied and forgotten while the attempt waited for an intent. Its client
-    /// has given up on it, and has asked another node.
+    /// Whether a retry may have overtaken this attempt, and been forgotten since. This can happen in a register:
+    ///
+    /// 1. Ann's first attempt waits, because a transaction has locked the key.
+    /// 2. She gives up, and retries through another node. The retry is applied.
+    /// 3. The row forgets the receipt of the retry.
+    /// 4. The first attempt gets its turn. It is not marked as a retry, and would be applied too.
     pub(super) fn may_lack_retry(&self, change: &Change, facts: &Facts<'_>) -> bool {
         let id = change.metadata.write_id;
         let asked_us = change.attempt.asked_us;
@@ -179,10 +238,15 @@ impl Memory {
             return false;
         }
 
-        // The receipt of a retry stays until every replica has seen it, and its row stays for the window.
+        // The receipt of a retry stays until every replica has seen it, and its row stays for the retry window. So the
+        // receipt can be gone only if one of these two periods has ended since the request arrived.
         let has_settled_since = (asked_us..=self.now_us).contains(&self.receipts.settled_us());
         let is_beyond_window = asked_us.saturating_add(Receipt::window_us(id)) < self.now_us.min(self.settled_us);
-        (has_settled_since || is_beyond_window) && self.may_have_forgotten(id, asked_us, facts)
+        if !has_settled_since && !is_beyond_window {
+            return false;
+        }
+
+        self.may_have_forgotten(id, asked_us, facts)
     }
 
     /// Whether the row would still have the receipt of any other attempt of the write.
@@ -194,17 +258,21 @@ impl Memory {
         !self.may_lack_retry(change, facts)
     }
 
-    /// Notes that the write was applied under this dot.
-    pub(super) fn note(&mut self, change: &Change, dot: Dot, sum: Option<i64>) {
-        // The receipt is never older than its request, even if this clock is behind. A further attempt tells by that time whether
-        // the receipt can be forgotten.
-        let asked_us = if mutant("dates receipts by the leader") { 0 } else { change.attempt.asked_us };
-        let at_us = self.now_us.max(asked_us);
-        self.keep(change, Receipt { sum, ..Receipt::new(change.metadata.write_id, dot, at_us) });
+    /// Records that the write was applied under this dot. `sum` is the result of an addition.
+    pub(super) fn record_write(&mut self, change: &Change, dot: Dot, sum: Option<i64>) {
+        // A receipt is never dated before its request, even if this clock is behind. A further attempt compares the
+        // request's time with the horizon to tell whether the receipt can have been forgotten.
+        let mut at_us = self.now_us.max(change.attempt.asked_us);
+        if mutant("dates receipts by the leader") {
+            at_us = self.now_us;
+        }
+
+        let receipt = Receipt { sum, ..Receipt::new(change.metadata.write_id, dot, at_us) };
+        self.record(change, receipt);
     }
 
-    /// Keeps the receipt of the write, if it needs one.
-    pub(super) fn keep(&mut self, change: &Change, mut receipt: Receipt) {
+    /// Completes the receipt with the details of the attempt, and adds it. A write without an id leaves no receipt.
+    pub(super) fn record(&mut self, change: &Change, mut receipt: Receipt) {
         let Some(id) = change.request_id() else { return };
         assert_eq!(receipt.id, id, "invariant: a write leaves its own receipt");
 
@@ -224,7 +292,8 @@ impl Memory {
         self.receipts.add(receipt);
     }
 
-    /// The [`Receipt::knows_after`] of the attempt with this dot.
+    /// Computes [`Receipt::knows_after`] for the attempt with this dot: the counter above which it knows all earlier
+    /// attempts of its request at this storage instance. It is 0, for all of them, except at a fallback.
     fn knows_attempts_after(&self, change: &Change, dot: Dot) -> u64 {
         let mut knows_after = self.knows_after;
         if knows_after == 0 {
@@ -238,8 +307,9 @@ impl Memory {
             }
         }
 
-        // The first round of an overwrite may be handed over before the second one replaces it. If the two counted as duplicates,
-        // a merge would remove the second round along with the first.
+        // An overwrite that has missed a version is written again, in a second round. The fallback may have handed over
+        // the first round by then. If the two counted as duplicates, a merge would remove the second round along with
+        // the first.
         if let Some(first_round) = change.findings.first_round
             && first_round.actor == dot.actor
         {
@@ -248,44 +318,52 @@ impl Memory {
         knows_after
     }
 
-    /// Notes that a request has come again. A further attempt may be on an absent replica, or wait in a frozen node.
-    pub(super) fn note_retry(&mut self, earlier: Receipt) {
+    /// Marks a receipt as retried, so that it stays until every replica has seen it. A further attempt may be on an
+    /// absent replica, or wait in a frozen node.
+    pub(super) fn record_retry(&mut self, earlier: Receipt) {
         reached("recognised retries");
         if !self.receipts.is_full() {
             self.receipts.add(Receipt { at_us: self.now_us, is_retried: true, ..earlier });
         }
     }
 
-    /// The response to a write of an eventual bucket that was applied before. `None` if it is to be applied now.
+    /// If this write to an eventual bucket was applied before, returns the response for it, and updates the row's
+    /// receipts. Returns `None` if the write is to be applied now.
     pub(super) fn replay(
         &mut self,
         row: &mut Object,
         change: &Change,
         facts: &Facts<'_>,
     ) -> Result<Option<Updated>, Refusal> {
-        let earlier = match self.recall(change, facts)? {
-            Some(earlier) if progress(&earlier, row, change) == Progress::Done => earlier,
-            _ if self.is_other_increment(change) => return Err(Refusal::IdempotencyKeyReused),
-            _ => return Ok(None),
+        let earlier = self.check_attempt(change, facts)?;
+        let finished = earlier.filter(|earlier| progress(earlier, row, change) == RequestProgress::Done);
+        let Some(earlier) = finished else {
+            if self.is_other_increment(change) {
+                return Err(Refusal::IdempotencyKeyReused);
+            }
+            return Ok(None);
         };
+
+        // The version with this id has another content, so it belongs to another request.
         if row.written_as(earlier.id).is_some_and(|version| has_only_id_of(change, version)) {
             return Err(Refusal::IdempotencyKeyReused);
         }
 
-        // If two replicas have applied an increment, only the receipts show that one attempt is void. An edit stores that in the
-        // document before it forgets them. A replay edits nothing, so it must forget nothing.
+        // For a document, undo the forgetting that `load` has done. If two replicas have applied an increment, only the
+        // receipts show that one attempt must not count. An edit records this in the document before it forgets them,
+        // but a replay edits nothing.
         if row.is_document() {
             self.receipts = row.receipts();
         }
 
         if change.attempt.is_repeated {
-            // Each further version of the write has a receipt of its own.
+            // A write that stores several versions has a receipt for each.
             for version in change.beside.iter().flatten() {
                 if let Some(receipt) = self.receipts.of(version.metadata.write_id) {
-                    self.note_retry(receipt);
+                    self.record_retry(receipt);
                 }
             }
-            self.note_retry(earlier);
+            self.record_retry(earlier);
         }
 
         row.set_receipts(&self.receipts);

@@ -1,8 +1,15 @@
-//! A client's write of a plain value: a PUT, a DELETE, or a new TTL.
+//! Applies a client's write of a plain value to its row: a PUT, a DELETE, or a new TTL.
+//!
+//! `row.rs` calls [`write()`] once it knows that the write is not a retry to be replayed, and that its condition holds.
+//! Most of this file decides which versions the write replaces: those that its client has seen, and expired ones that
+//! no replica can have renewed. The rest limits the number and the size of siblings.
+//!
+//! A write that cannot be decided from this replica's row alone is refused with [`Refusal::Behind`]. The coordinator
+//! then reads the other replicas and tries again.
 
 use rondo_simulation::{mutant, reached};
 
-use super::{Facts, Memory, Refusal, answer};
+use super::{Facts, Refusal, RequestHistory, answer};
 use crate::size::{ALONE_BYTES_MAX, siblings_bytes_max};
 use crate::{
     BlindPut, CausalContext, Change, Citations, Condition, Conflict, Dot, Metadata, Object, Receipt, Sibling, Updated,
@@ -11,39 +18,52 @@ use crate::{
 /// How many expired versions a row keeps beyond its siblings, while no quorum can confirm that they have expired.
 const EXPIRED_MAX: usize = 100;
 
+/// A restore may store this many times the node's usual limit on the size of siblings.
+const RESTORE_SIZE_FACTOR: usize = 4;
+
 /// Adds the version of a write to the row, or gives a version its new TTL.
 pub(super) fn write(
     row: &mut Object,
     change: &Change,
-    mut memory: Option<Memory>,
+    mut history: Option<RequestHistory>,
     facts: &Facts<'_>,
 ) -> Result<Updated, Refusal> {
     let now_us = facts.now_us;
+
+    // Decide which versions the write replaces.
     let mut seen = seen_by(change, row);
-    if let Some(memory) = &mut memory {
-        keep_cited(memory, row, change, &mut seen, facts);
+    if let Some(history) = &mut history {
+        keep_cited(history, row, change, &mut seen, facts);
     }
     let replaced = with_expired(seen.clone(), row, change, facts)?;
-    let dot = facts.fresh_dot_after(change.beside.as_deref().map_or(0, <[_]>::len), row, &seen)?;
+
+    let dot = facts.fresh_dot_after(count_beside(change), row, &seen)?;
     let expires_us = facts.expires_us(change.expiration());
+
     if change.renews() {
         let renewed = renew(row, change, dot, expires_us, facts);
-        leave_receipt(row, change, dot, &mut memory);
+        leave_receipt(row, change, dot, &mut history);
         return Ok(answer::of_version(row, change, &renewed, now_us));
     }
 
-    let before = Size::before(row, change, facts);
-    // This instance has written nothing to the key in between, so the client's context needs no gap there.
-    seen.insert_range(row.context.highest(dot.actor).max(facts.knows_after), dot);
+    let size_before = SizeBeforeWrite::measure(row, change, facts);
+
+    // This storage instance has not written the key between its previous dot and the new one. So the client's context
+    // can cover all the counters in between, and needs no gap there.
+    let previous_counter = row.context.highest(dot.actor).max(facts.knows_after);
+    seen.insert_range(previous_counter, dot);
+
     let first_counter = first_counter(row, change, facts);
     let metadata = Metadata { modified_us: now_us, expires_us, first_counter, ..change.metadata.clone() };
-    row.update_knowing(facts.knows_after, &replaced, Sibling { dot, value: change.value.clone(), metadata });
+    let version = Sibling { dot, value: change.value.clone(), metadata };
+    row.update_knowing(facts.knows_after, &replaced, version);
     if change.beside.is_some() {
-        write_beside(row, change, dot, &mut memory, facts);
+        write_beside(row, change, dot, &mut history, facts);
     }
+
     let siblings = row.shown(now_us, change.conflict).count();
-    before.check_growth(row, siblings, change)?;
-    leave_receipt(row, change, dot, &mut memory);
+    size_before.check_growth(row, siblings, change)?;
+    leave_receipt(row, change, dot, &mut history);
 
     Ok(Updated {
         object: row.encode(),
@@ -54,41 +74,61 @@ pub(super) fn write(
         expires_us,
         hinted: 0,
         has_counters: false,
-        citations: memory.map(|memory| memory.receipts.citations()).unwrap_or_default(),
+        citations: history.map(|history| history.receipts.citations()).unwrap_or_default(),
         is_replayed: false,
         base: None,
     })
 }
 
-/// Adds the versions that a write stores beside its own, which has the dot `last`. They get the counters just below that, so the
-/// answer need not name them. Where the last writer wins, they only leave their receipts.
-fn write_beside(row: &mut Object, change: &Change, last: Dot, memory: &mut Option<Memory>, facts: &Facts<'_>) {
-    let (mut versions, count) = (Vec::new(), change.beside.as_deref().map_or(0, <[_]>::len));
-    for (write, counter) in change.writes_beside().zip(last.counter - count as u64..) {
-        let (dot, expires_us) = (Dot { counter, ..last }, facts.expires_us(write.expiration()));
-        memory.iter_mut().for_each(|memory| memory.note(&write, dot, None));
+/// How many versions the write stores beside its own.
+fn count_beside(change: &Change) -> usize {
+    change.beside.as_ref().map_or(0, |versions| versions.len())
+}
+
+/// Adds the versions that a write stores beside its own, which has the dot `last`. They get the counters just below
+/// `last`, so the response need not name them. In a last-writer-wins bucket, they only leave their receipts.
+fn write_beside(row: &mut Object, change: &Change, last: Dot, history: &mut Option<RequestHistory>, facts: &Facts<'_>) {
+    let lowest_counter = last.counter - count_beside(change) as u64;
+
+    let mut versions = Vec::new();
+    for (write, counter) in change.writes_beside().zip(lowest_counter..) {
+        let dot = Dot { counter, ..last };
+        let expires_us = facts.expires_us(write.expiration());
+        if let Some(history) = history {
+            history.record_write(&write, dot, None);
+        }
+
         let metadata = Metadata { modified_us: facts.now_us, expires_us, ..write.metadata };
         versions.push(Sibling { dot, value: write.value, metadata });
     }
+
     if change.conflict != Conflict::Lww {
         row.add_beside(versions);
     }
 }
 
-/// The versions that the client of the write counts as having seen.
+/// The versions that the write's client counts as having seen, and that the write therefore replaces.
 pub(super) fn seen_by(change: &Change, row: &Object) -> CausalContext {
     let mut seen = match (&change.context, change.conflict) {
+        // The usual case: the write replaces exactly what its client has read.
         (Some(context), Conflict::Siblings | Conflict::Merge) if change.beside.is_none() => context.clone(),
-        // What has arrived since the first round may be the write of a client that has read that round.
+
+        // An overwrite is written a second time, to replace versions that it had missed. It must not replace what has
+        // arrived since its first round, which may be the write of a client that has read that round.
         (Some(context), Conflict::Lww) if change.findings.first_round.is_some() => context.clone(),
+
+        // A last-writer-wins write, or a write of several versions, also replaces all that this replica has.
         (Some(context), _) => {
             let mut all = row.context.clone();
             all.join(context);
             all
         }
+
+        // A blind write replaces either nothing, or all that this replica has.
         (None, Conflict::Siblings) if adds_sibling(change) => CausalContext::default(),
         (None, _) => row.context.clone(),
     };
+
     if change.conflict == Conflict::Lww && may_miss_first_attempt(change) {
         spare_later_versions(&mut seen, row, change);
     }
@@ -97,15 +137,17 @@ pub(super) fn seen_by(change: &Change, row: &Object) -> CausalContext {
 
 /// Whether a write without a context is concurrent with all versions.
 fn adds_sibling(change: &Change) -> bool {
-    match (change.blind, &change.value, &change.condition) {
-        _ if change.beside.is_some() => false,
-        (BlindPut::Overwrite, ..) => false,
-        // A delete that left the values in place would do nothing.
-        (BlindPut::Sibling, None, _) => false,
-        // `If-Match` names the versions that its client has read, as a context does.
-        (BlindPut::Sibling, Some(_), Some(condition)) => !condition.names_versions(),
-        (BlindPut::Sibling, Some(_), None) => true,
+    if change.beside.is_some() || change.blind == BlindPut::Overwrite {
+        return false;
     }
+
+    // A delete that left the values in place would do nothing.
+    if change.value.is_none() {
+        return false;
+    }
+
+    // `If-Match` names the versions that its client has read, as a context does.
+    !change.condition.as_ref().is_some_and(Condition::names_versions)
 }
 
 /// Whether a client retries a request at a replica that may lack the receipt of its first attempt.
@@ -131,9 +173,20 @@ fn spare_later_versions(seen: &mut CausalContext, row: &Object, change: &Change)
     }
 }
 
-/// Keeps the receipts of the attempts that the write replaces without having them (V14). Their duplicates count as seen (V11).
-/// `receipts/citations.rs` tells the race.
-fn keep_cited(memory: &mut Memory, row: &Object, change: &Change, seen: &mut CausalContext, facts: &Facts<'_>) {
+/// Stores the receipts that the client's context cites, for versions that have not reached this replica (V14).
+///
+/// 1. Ann PUTs `a`. Only n1 stores it, and her response is lost.
+/// 2. Bob reads `a` at n1, and PUTs `b` with that context at n2.
+/// 3. Ann retries at n2. Without the receipt that Bob's context has brought, `a` would replace `b`.
+///
+/// If the row has another attempt of a cited request, that version is added to `seen`, and is replaced too (V11).
+fn keep_cited(
+    history: &mut RequestHistory,
+    row: &Object,
+    change: &Change,
+    seen: &mut CausalContext,
+    facts: &Facts<'_>,
+) {
     if mutant("keeps no cited receipts") {
         return;
     }
@@ -154,14 +207,17 @@ fn keep_cited(memory: &mut Memory, row: &Object, change: &Change, seen: &mut Cau
         if facts.has_fallback_receipts {
             cited.knows_after = cited.dot.counter.saturating_sub(1);
         }
-        memory.receipts.add(cited);
+        history.receipts.add(cited);
     }
 }
 
-/// Adds the expired versions that the write removes, so that they do not pile up.
+/// Adds to `replaced` the expired versions that the write removes, so that they do not pile up.
 ///
-/// This node's copy alone never decides that. A client renews a value at replicas A and B. Replica C misses that, and takes another
-/// write after the old expiry. If that write removed the value, the merge would remove it from A and B, long before its time.
+/// This replica's copy alone never decides that a version has expired:
+///
+/// 1. A client renews a value at n1 and n2. n3 misses the renewal.
+/// 2. After the old expiry time, n3 takes another write.
+/// 3. If that write replaced the value, the merge would remove it from n1 and n2, long before its time.
 fn with_expired(
     mut replaced: CausalContext,
     row: &Object,
@@ -170,13 +226,21 @@ fn with_expired(
 ) -> Result<CausalContext, Refusal> {
     let is_full = row.siblings.len() >= usize::from(change.siblings_max);
     let needs_room = is_full || change.condition == Some(Condition::Absent);
+
     for version in row.siblings.iter().filter(|version| version.has_expired(facts.now_us)) {
-        let all_agree = version.has_expired(facts.stable.expired_us) || mutant("trusts its own expiry");
+        if mutant("trusts its own expiry") {
+            replaced.insert(version.dot);
+            continue;
+        }
+
+        let all_agree = version.has_expired(facts.stable.expired_us);
         let quorum_agrees = needs_room && change.knows_quorum();
         if all_agree || quorum_agrees {
             replaced.insert(version.dot);
             continue;
         }
+
+        // The write needs the room, so the coordinator must ask the other replicas whether the version was renewed.
         let is_in_the_way = needs_room && !replaced.contains(version.dot);
         if is_in_the_way && !change.findings.is_final {
             return Err(Refusal::Behind(CausalContext::default()));
@@ -187,30 +251,35 @@ fn with_expired(
 
 /// Gives the version that readers get a new TTL (V9), and returns it.
 fn renew(row: &mut Object, change: &Change, dot: Dot, expires_us: u64, facts: &Facts<'_>) -> Sibling {
-    // A renewal has read a quorum, so counting orders it after all that were acknowledged. By the clock, an attempt that
-    // failed could win over a later renewal.
-    let order = if facts.keeps_receipts(row) { 0 } else { facts.now_us };
+    // Of two TTLs of a version, a merge keeps the one with the higher `renewed_us`. With 0 here, that number simply
+    // counts the renewals. A renewal has read a quorum, so counting orders it after all that were acknowledged. By the
+    // clock, which is used before cluster version 8, an attempt that failed could win over a later renewal.
+    let renewed_us_min = if facts.keeps_receipts(row) { 0 } else { facts.now_us };
+
     let shown = row.shown(facts.now_us, change.conflict).next().map(|version| version.dot);
-    let renewed = shown.and_then(|shown| row.renew(shown, (facts.knows_after, dot), order, expires_us));
+    let renewed = shown.and_then(|shown| row.renew(shown, (facts.knows_after, dot), renewed_us_min, expires_us));
     renewed.expect("invariant: the condition holds, so a version is shown").clone()
 }
 
-/// For the second round of an overwrite: the counter of its first dot. Otherwise 0.
+/// For an overwrite that is written a second time, returns the counter of its first dot. Otherwise 0.
 ///
-/// A client reads the overwrite between its rounds, and replaces it. Its context has only the first dot, so the value of the
-/// second round would stay as a sibling.
+/// 1. Ann's overwrite is stored under one dot, but has missed a version at another replica.
+/// 2. Bob reads her value.
+/// 3. Her coordinator writes the value again under a second dot, to replace the missed version.
+/// 4. Bob writes. His context has only the first dot, so her value would stay as a sibling unless it remembered that
+///    dot.
 fn first_counter(row: &Object, change: &Change, facts: &Facts<'_>) -> u64 {
     match change.findings.first_round {
-        // After a failed commit, the second round is that of another storage instance.
+        // After a failed commit, the node writes the second round under another storage instance.
         Some(first) if first.actor == facts.actor && facts.keeps_receipts(row) => first.counter,
         _ => 0,
     }
 }
 
-fn leave_receipt(row: &mut Object, change: &Change, dot: Dot, memory: &mut Option<Memory>) {
-    if let Some(memory) = memory {
-        memory.note(change, dot, None);
-        row.set_receipts(&memory.receipts);
+fn leave_receipt(row: &mut Object, change: &Change, dot: Dot, history: &mut Option<RequestHistory>) {
+    if let Some(history) = history {
+        history.record_write(change, dot, None);
+        row.set_receipts(&history.receipts);
     }
 }
 
@@ -222,13 +291,13 @@ fn values_bytes_max(change: &Change, facts: &Facts<'_>) -> usize {
     // Concurrent writes may have taken a saved key beyond the limit, so a restore gets more. It writes the versions one at a time,
     // which needs less memory. A much larger key would still get the replicas killed, and is better refused.
     if change.attempt.is_restore {
-        return of_bucket.min(of_node.saturating_mul(4));
+        return of_bucket.min(of_node.saturating_mul(RESTORE_SIZE_FACTOR));
     }
     of_bucket.min(of_node)
 }
 
 /// The size of a row before a write. Merges can take a row beyond every limit, so only a write that makes it larger is refused.
-struct Size {
+struct SizeBeforeWrite {
     /// The versions that a reader gets.
     shown: usize,
     /// All siblings, also the expired and the hidden ones.
@@ -240,28 +309,40 @@ struct Size {
     resolving: Option<(CausalContext, Citations)>,
 }
 
-impl Size {
-    fn before(row: &Object, change: &Change, facts: &Facts<'_>) -> Self {
+impl SizeBeforeWrite {
+    fn measure(row: &Object, change: &Change, facts: &Facts<'_>) -> Self {
         let now_us = facts.now_us;
         let bytes_max = values_bytes_max(change, facts);
-        let (stored, bytes) = (row.siblings.len(), row.values_bytes());
+        let stored = row.siblings.len();
+        let bytes = row.values_bytes();
+
         let is_full = stored >= usize::from(change.siblings_max);
         let is_large = bytes + change.value_bytes() > bytes_max;
-        let resolving = (is_full || is_large).then(|| (row.seen().into_owned(), row.weak_citations(now_us)));
-        Self { shown: row.shown(now_us, change.conflict).count(), stored, bytes, bytes_max, resolving }
+        let resolving =
+            if is_full || is_large { Some((row.seen().into_owned(), row.weak_citations(now_us))) } else { None };
+
+        let shown = row.shown(now_us, change.conflict).count();
+        Self { shown, stored, bytes, bytes_max, resolving }
     }
 
-    /// Refuses the write that has made `row`, of which readers get `shown` versions, if that has grown too much.
+    /// Refuses the write if it has made the row grow beyond a limit. `row` is the row after the write, and readers get
+    /// `shown` of its versions.
     fn check_growth(self, row: &Object, shown: usize, change: &Change) -> Result<(), Refusal> {
-        let is_too_large = row.values_bytes() > self.bytes_max.max(self.bytes).max(change.value_bytes());
-        // Clients add large siblings at each replica alone. Their merge must still fit into a row, or it could never be stored.
-        // So the higher limit holds only for a write that knows what the others have.
+        // The row may stay as large as it was, and may always hold the write's own values.
+        let bytes_allowed = self.bytes_max.max(self.bytes).max(change.value_bytes());
+        let is_too_large = row.values_bytes() > bytes_allowed;
+
+        // Clients can add large siblings at each replica separately. Their merge must still fit into a row, or it could
+        // never be stored. So a write has a low limit until it knows what the other replicas have.
         let may_ask_quorum = !change.knows_quorum() && !change.findings.is_final;
         if is_too_large && may_ask_quorum {
             return Err(Refusal::Behind(CausalContext::default()));
         }
+
         let Some((context, citations)) = self.resolving else { return Ok(()) };
-        let (max, stored) = (usize::from(change.siblings_max), row.siblings.len());
+
+        let max = usize::from(change.siblings_max);
+        let stored = row.siblings.len();
         let shows_too_many = shown > max.max(self.shown);
         let stores_too_many = stored > (max + EXPIRED_MAX).max(self.stored);
         if is_too_large || shows_too_many || stores_too_many {

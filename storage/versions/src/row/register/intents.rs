@@ -1,11 +1,21 @@
-//! What the requests of a transaction do to one register. The rules that they cite are in `coordinator/src/transaction.rs`.
+//! What the requests of a transaction do to one register.
+//!
+//! A transaction first *prepares* each of its lines: the key's leader evaluates the line as usual, but stores ("lays")
+//! the result as an [intent](crate::intent) beside the present value. The intent locks the key. The intent on the
+//! lowest key is the *primary*, and the others are *secondaries*. The coordinator then *resolves* them in steps: it
+//! commits or aborts the primary, which decides the transaction, and applies or removes the secondaries.
+//!
+//! [`prepare`] and [`resolve`] handle these two kinds of request. An intent leaves a receipt only when it is applied,
+//! so a receipt on any key shows that the transaction has committed.
+//!
+//! The invariants N1 to N14 are listed in `coordinator/src/transaction.rs`.
 
 use std::sync::Arc;
 
 use rondo_simulation::{mutant, reached};
 
 use super::{
-    Facts, Kept, Memory, NextVersion, Origin, Refusal, RegisterOutcome, Verdict, evaluate_anew, is_as_expected,
+    Facts, Kept, NextVersion, Origin, Refusal, RegisterOutcome, RequestHistory, Verdict, evaluate_anew, is_as_expected,
     without_dot,
 };
 use crate::intent::{Action, Effect, Intent, IntentAnswer, IntentId, Lock, Prepare, Purpose, Role, Serial, Step};
@@ -15,10 +25,11 @@ use crate::{ActorId, Attempt, Change, Dot, Generation, Metadata, Object, Receipt
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "it is boxed as a whole")]
 pub(super) enum Completion {
-    /// The version gets this intent, and keeps its name. The function makes the answer.
+    /// The present version gets this intent, and keeps its name. The function builds the response from the intent's
+    /// serial, which is not known before the dot.
     Lay(Intent, fn(Serial) -> IntentAnswer),
-    /// The version is that of an intent. It is named only now: with the intent's counter as its name, the context of a client that
-    /// has read the old value meanwhile would match it.
+    /// The version comes from an intent that is applied, and gets its name only now. If it were named after the
+    /// intent's counter, it would match the context of a client that has read the old value while the intent was there.
     Write(Receipt),
     /// The version keeps its name, and the transaction only leaves its receipt.
     Note(Receipt),
@@ -29,19 +40,20 @@ impl Completion {
         self,
         version: &mut Sibling,
         generation: Generation,
-        memory: Option<&mut Memory>,
+        history: Option<&mut RequestHistory>,
     ) -> RegisterOutcome {
         let dot = version.dot;
         let receipt = match self {
-            Self::Lay(mut intent, laid) => {
+            Self::Lay(mut intent, respond) => {
                 let serial = Serial { generation, counter: dot.counter };
                 intent.lock.serial = serial;
                 if let Effect::Write(next) | Effect::Renewal(next) = &mut intent.effect {
                     next.dot = dot;
                 }
+
                 assert!(version.metadata.intent.is_none(), "invariant: a key has one intent at a time (N1)");
                 version.metadata.intent = Some(Arc::new(intent));
-                return RegisterOutcome::Intent(laid(serial));
+                return RegisterOutcome::Intent(respond(serial));
             }
             Self::Write(receipt) => {
                 let own = version.metadata.past_writes.last_mut().expect("invariant: a new version names its write");
@@ -50,17 +62,20 @@ impl Completion {
             }
             Self::Note(receipt) => Receipt { dot, ..receipt },
         };
-        let receipts = &mut memory.expect("invariant: an intent that is applied leaves a receipt (N8)").receipts;
+
+        let receipts = &mut history.expect("invariant: an intent that is applied leaves a receipt (N8)").receipts;
+        // The transaction has committed, so it cannot be refused for lack of room.
         if receipt.is_retried {
             receipts.make_room();
         }
         receipts.add(receipt);
+
         RegisterOutcome::Written { dot: version.name(), sum: receipt.sum }
     }
 }
 
 fn keep(outcome: RegisterOutcome) -> Verdict<'static> {
-    Verdict::Keep(Kept { outcome, memory: None })
+    Verdict::Keep(Kept { outcome, history: None })
 }
 
 fn answer(answer: IntentAnswer) -> Verdict<'static> {
@@ -81,143 +96,216 @@ impl Object {
 
 /// What a key knows of earlier attempts of a transaction (N8).
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Past {
+enum EarlierAttempts {
+    /// One has committed, and has left this receipt.
     Committed(Receipt),
-    New,
-    /// It has no receipt, but may have forgotten one.
+    /// The key has no receipt, and cannot have forgotten one.
+    NoneCommitted,
+    /// The key has no receipt, but may have forgotten one.
     Unknown,
 }
 
-/// Judges a line like a single request, but stores the result as an intent.
+/// Evaluates a line like a single request, but stores the result as an intent. With [`Purpose::Recall`], it only
+/// reports whether the transaction has committed before.
 pub(super) fn prepare<'a>(current: &Object, prepare: &'a Prepare, facts: &Facts<'_>) -> Result<Verdict<'a>, Refusal> {
     let change = prepare.line.change().expect("invariant: a line is a write, an addition or a check");
     let is_recall = prepare.purpose == Purpose::Recall;
-    // Before the receipts: an intent of the same request may be committed, and has no receipt until it is applied.
-    let own = match current.intent() {
+
+    // The intent is checked before the receipts. It may be that of an earlier attempt which has committed, and it
+    // leaves no receipt until it is applied.
+    let own_serial = match current.intent() {
         None => None,
+        // A recall writes nothing, so the intent of another transaction is not in its way.
         Some(other) if is_recall && other.receipt.id != change.metadata.write_id => None,
+        // The same prepare has arrived before, and gets its own intent back (N1).
         Some(own) if !is_recall && own.attempt == prepare.attempt && !own.is_committed() => Some(own.lock.serial),
         Some(other) => return Ok(locked(other)),
     };
-    let memory = Memory::of(current, facts);
-    let past = recall(&memory, prepare, change, facts);
-    if let Some(serial) = own {
-        let is_in_doubt = matches!(prepare.purpose, Purpose::Lay { .. }) && !matches!(past, Ok(Past::New));
+
+    let history = RequestHistory::of(current, facts);
+    let earlier = earlier_attempts(&history, prepare, change, facts);
+
+    if let Some(serial) = own_serial {
+        let is_certainly_new = matches!(earlier, Ok(EarlierAttempts::NoneCommitted));
+        let is_in_doubt = matches!(prepare.purpose, Purpose::Lay { .. }) && !is_certainly_new;
         return Ok(answer(if is_in_doubt { IntentAnswer::LaidInDoubt(serial) } else { IntentAnswer::Laid(serial) }));
     }
-    match past? {
-        Past::Committed(earlier) => Ok(repeat(current, change, earlier, memory)),
-        Past::New if is_recall => Ok(answer(IntentAnswer::New)),
-        Past::Unknown if is_recall => Err(Refusal::OutcomeForgotten),
-        past @ (Past::New | Past::Unknown) => Ok(evaluate_line(current, prepare, change, past, facts)),
+
+    match earlier? {
+        EarlierAttempts::Committed(receipt) => Ok(replay(current, change, receipt, history)),
+        EarlierAttempts::NoneCommitted if is_recall => Ok(answer(IntentAnswer::New)),
+        EarlierAttempts::Unknown if is_recall => Err(Refusal::OutcomeForgotten),
+        earlier @ (EarlierAttempts::NoneCommitted | EarlierAttempts::Unknown) => {
+            Ok(evaluate_line(current, prepare, change, earlier, facts))
+        }
     }
 }
 
-fn recall(memory: &Memory, prepare: &Prepare, change: &Change, facts: &Facts<'_>) -> Result<Past, Refusal> {
+/// Looks in the key's receipts for an earlier attempt of the transaction.
+fn earlier_attempts(
+    history: &RequestHistory,
+    prepare: &Prepare,
+    change: &Change,
+    facts: &Facts<'_>,
+) -> Result<EarlierAttempts, Refusal> {
     let id = change.metadata.write_id;
-    let (earlier, would_remember) = match prepare.purpose {
-        Purpose::Lay { .. } | Purpose::Recall => (memory.find(change, facts)?, memory.would_remember(change, facts)),
-        Purpose::LayOrRefuse if prepare.primary.is_none() => match memory.recall(change, facts)? {
-            None if memory.may_lack_retry(change, facts) => return Err(Refusal::OutcomeForgotten),
-            earlier => (earlier, true),
-        },
-        // The coordinator relies on other keys.
-        Purpose::LayOrRefuse | Purpose::Trial => (memory.receipts.of(id), true),
+
+    let mut may_have_forgotten = false;
+    let receipt = match prepare.purpose {
+        // The key only reports its doubt. The coordinator can go on if any other written key is certain.
+        Purpose::Lay { .. } | Purpose::Recall => {
+            let receipt = history.find_receipt(change, facts)?;
+            may_have_forgotten = !history.would_remember(change, facts);
+            receipt
+        }
+        // At cluster version 9, the primary decides alone, and refuses the transaction if it is in doubt.
+        Purpose::LayOrRefuse if prepare.primary.is_none() => {
+            let receipt = history.check_attempt(change, facts)?;
+            if receipt.is_none() && history.may_lack_retry(change, facts) {
+                return Err(Refusal::OutcomeForgotten);
+            }
+            receipt
+        }
+        // The coordinator relies on other keys to rule out a forgotten receipt.
+        Purpose::LayOrRefuse | Purpose::Trial => history.receipts.of(id),
     };
-    match earlier {
-        Some(earlier) if earlier.fingerprint != change.attempt.fingerprint => Err(Refusal::IdempotencyKeyReused),
-        Some(earlier) if !mutant("prepares in spite of a receipt") => Ok(Past::Committed(earlier)),
-        None if memory.receipts.has_other_content(id) => Err(Refusal::IdempotencyKeyReused),
-        _ if would_remember || mutant("trusts a key that has forgotten") => Ok(Past::New),
-        _ => Ok(Past::Unknown),
+
+    let ignores_receipt = mutant("prepares in spite of a receipt");
+    match receipt {
+        Some(receipt) if receipt.fingerprint != change.attempt.fingerprint => {
+            return Err(Refusal::IdempotencyKeyReused);
+        }
+        Some(_) if ignores_receipt => {}
+        Some(receipt) => return Ok(EarlierAttempts::Committed(receipt)),
+        None if history.receipts.has_other_content(id) => return Err(Refusal::IdempotencyKeyReused),
+        None => {}
     }
+
+    if mutant("trusts a key that has forgotten") {
+        return Ok(EarlierAttempts::NoneCommitted);
+    }
+    Ok(if may_have_forgotten { EarlierAttempts::Unknown } else { EarlierAttempts::NoneCommitted })
 }
 
-/// The verdict on a transaction that has committed before. The receipt of a marked retry must outlast a further attempt.
-fn repeat(current: &Object, change: &Change, earlier: Receipt, mut memory: Memory) -> Verdict<'static> {
+/// The verdict on a transaction that has committed before.
+fn replay(current: &Object, change: &Change, earlier: Receipt, mut history: RequestHistory) -> Verdict<'static> {
     if !change.attempt.is_repeated {
         return answer(IntentAnswer::Repeated);
     }
-    memory.note_retry(earlier);
+
+    // A majority must learn that the transaction was retried, so that its receipt outlasts a further attempt.
+    history.record_retry(earlier);
     let origin = Origin::Present(RegisterOutcome::Intent(IntentAnswer::Repeated));
-    Verdict::Write(NextVersion { version: present_version(current), origin, memory: Some(memory) })
+    Verdict::Write(NextVersion { version: present_version(current), origin, history: Some(history) })
 }
 
+/// Evaluates a line on a key that is not locked. If the line holds, lays its intent, except in a trial.
 fn evaluate_line<'a>(
     current: &Object,
     prepare: &Prepare,
     change: &'a Change,
-    past: Past,
+    earlier: EarlierAttempts,
     facts: &Facts<'_>,
 ) -> Verdict<'a> {
-    assert!(current.intent().is_none(), "invariant: a line is judged only on a key without an intent (N1)");
+    assert!(current.intent().is_none(), "invariant: a line is evaluated only on a key without an intent (N1)");
+
     let effect = match evaluate_anew(current, &prepare.line, change, None, facts) {
         Verdict::Write(NextVersion { version, origin: Origin::Write(_), .. }) => Effect::Write(version),
         Verdict::Write(NextVersion { version, .. }) => Effect::Renewal(version),
         Verdict::Keep(Kept { outcome: RegisterOutcome::Read, .. }) => Effect::Nothing,
         refused @ Verdict::Keep(_) => return refused,
     };
+
     if prepare.purpose == Purpose::Trial {
         return answer(IntentAnswer::Holds);
     }
-    if effect == Effect::Nothing && prepare.primary.is_some() && mutant("checks lay no intent") {
+
+    let is_check = effect == Effect::Nothing;
+    let skips_checks = mutant("checks lay no intent");
+    if skips_checks && is_check && prepare.primary.is_some() {
         return answer(IntentAnswer::Laid(Serial { generation: current.generation, counter: 0 }));
     }
-    let role = prepare.primary.clone().map_or(Role::Undecided, Role::Secondary);
+
+    let role = match &prepare.primary {
+        Some(primary) => Role::Secondary(primary.clone()),
+        None => Role::Undecided,
+    };
+
+    // The intent is dated by the fastest clock in the cluster. By a slow clock, it would look overdue to the other
+    // nodes at once, and they would abort a healthy transaction.
+    let laid_us = facts.node.fastest_us(facts.now_us);
     let intent = Intent {
+        // The serial is filled in when the version gets its dot.
         lock: Lock { serial: Serial::default(), role },
         attempt: prepare.attempt,
-        // Dated by a slow clock, it would be overdue at once for the other nodes, and they would abort a healthy transaction.
-        receipt: receipt_of(change, facts.node.fastest_us(facts.now_us)),
-        blocks_reads: prepare.purpose == Purpose::Lay { blocks_reads: true } && effect != Effect::Nothing,
+        receipt: receipt_of(change, laid_us),
+        blocks_reads: prepare.purpose == Purpose::Lay { blocks_reads: true } && !is_check,
         effect,
     };
-    let laid = if past == Past::New { IntentAnswer::Laid } else { IntentAnswer::LaidInDoubt };
-    let origin = Origin::Intent(Box::new(Completion::Lay(intent, laid)));
-    Verdict::Write(NextVersion { version: present_version(current), origin, memory: None })
+
+    let respond =
+        if earlier == EarlierAttempts::NoneCommitted { IntentAnswer::Laid } else { IntentAnswer::LaidInDoubt };
+    let origin = Origin::Intent(Box::new(Completion::Lay(intent, respond)));
+    Verdict::Write(NextVersion { version: present_version(current), origin, history: None })
 }
 
 fn present_version(current: &Object) -> Sibling {
     current.register().cloned().unwrap_or_else(|| without_dot(None, Metadata::default()))
 }
 
+/// The receipt that the line's intent leaves if it is applied. Its dot is filled in then.
 fn receipt_of(change: &Change, now_us: u64) -> Receipt {
     let Attempt { is_repeated, is_resent, series, fingerprint, asked_us, .. } = change.attempt;
     let first = Receipt::new(change.metadata.write_id, Round(0).dot(0), asked_us.max(now_us));
     Receipt { is_retried: is_repeated, is_resent, series, fingerprint, ..first }
 }
 
-/// Carries out a step. `was_attempted`: another leader may have carried out the same one.
-pub(super) fn take(
+/// Commits, aborts, applies or removes an intent. `was_attempted` says that another leader may have carried out the
+/// same step.
+pub(super) fn resolve(
     current: &Object,
     step: &Step,
     was_attempted: bool,
     facts: &Facts<'_>,
 ) -> Result<Verdict<'static>, Refusal> {
-    let is_meant = |intent: &&Intent| intent.lock.serial == step.serial || mutant("finishes any intent");
-    let Some((present, intent)) = current.register().zip(current.intent().filter(is_meant)) else {
+    let mut intent = current.intent().filter(|intent| intent.lock.serial == step.serial);
+    if mutant("finishes any intent") {
+        intent = current.intent();
+    }
+
+    // The intent is gone: this step has arrived twice, or another node has resolved the intent.
+    let Some((present, intent)) = current.register().zip(intent) else {
         return match step.action {
             Action::Commit(_) => commit_without_primary(current, step, was_attempted, facts),
-            Action::Apply => Ok(result(current, step.request)),
-            Action::Recall => Ok(applied_result(current, step.request)),
+            Action::Apply => Ok(result_from_receipt(current, step.request)),
+            Action::Recall => Ok(result_once_applied(current, step.request)),
             Action::Abort | Action::Remove => Ok(answer(IntentAnswer::Gone)),
         };
     };
+
+    let aborts_after_commit = mutant("aborts after a commit");
     Ok(match (&step.action, &intent.lock.role) {
         (Action::Commit(secondaries), Role::Undecided) => {
             apply(current, present, intent, Some(secondaries.as_slice()), facts)
         }
+        // The commit has arrived before, so the present version is its result.
         (Action::Commit(_), Role::Committed(_)) => {
             let sum = present.metadata.past_writes.last().and_then(|own| own.sum);
             keep(RegisterOutcome::Written { dot: present.name(), sum })
         }
+
         (Action::Abort, Role::Undecided) => remove(present),
-        (Action::Abort, Role::Committed(_)) if mutant("aborts after a commit") => remove(present),
-        // No retry looks for the receipt of such a check, and it would push out those of the key's writers.
+        (Action::Abort, Role::Committed(_)) if aborts_after_commit => remove(present),
+
+        // A secondary that only checks leaves no receipt. No retry would look for it, and it would push out the
+        // receipts of the key's writers.
         (Action::Apply, Role::Secondary(_)) if !intent.writes() => remove(present),
         (Action::Apply, Role::Secondary(_)) => apply(current, present, intent, None, facts),
+
         (Action::Remove, Role::Secondary(_) | Role::Committed(_)) => remove(present),
-        (Action::Recall, _) => result(current, step.request),
+        (Action::Recall, _) => result_from_receipt(current, step.request),
+
+        // The step does not fit the intent's role. In particular, a committed primary cannot be aborted (N3).
         (Action::Commit(_) | Action::Abort | Action::Apply | Action::Remove, _) => answer(IntentAnswer::Gone),
     })
 }
@@ -231,6 +319,7 @@ fn apply(
     facts: &Facts<'_>,
 ) -> Verdict<'static> {
     assert!(!intent.is_committed(), "invariant: an intent is applied once (N3)");
+
     let receipt = Receipt { at_us: facts.now_us.max(intent.receipt.at_us), ..intent.receipt };
     let (mut version, completion) = match &intent.effect {
         Effect::Nothing => (present.clone(), Completion::Note(receipt)),
@@ -240,39 +329,57 @@ fn apply(
             (without_dot(version.value.clone(), metadata), Completion::Write(receipt))
         }
     };
+
+    // A committed primary stays without its value, so that the secondaries can look up the decision.
     version.metadata.intent = secondaries.map(|secondaries| {
         let lock = Lock { serial: intent.lock.serial, role: Role::Committed(secondaries.to_vec()) };
         Arc::new(Intent { lock, ..intent.summary() })
     });
-    let (origin, memory) = (Origin::Intent(Box::new(completion)), Some(Memory::of(current, facts)));
-    Verdict::Write(NextVersion { version, origin, memory })
+
+    let origin = Origin::Intent(Box::new(completion));
+    let history = Some(RequestHistory::of(current, facts));
+    Verdict::Write(NextVersion { version, origin, history })
 }
 
+/// Writes the present version again, without its intent.
 fn remove(present: &Sibling) -> Verdict<'static> {
     let mut version = present.clone();
     version.metadata.intent = None;
     let origin = Origin::Present(RegisterOutcome::Intent(IntentAnswer::Removed));
-    Verdict::Write(NextVersion { version, origin, memory: None })
+    Verdict::Write(NextVersion { version, origin, history: None })
 }
 
 /// What the transaction with this write id has written here, as far as the key remembers.
-fn result(current: &Object, request: u64) -> Verdict<'static> {
+fn result_from_receipt(current: &Object, request: u64) -> Verdict<'static> {
     let Some(earlier) = current.receipts().of(request) else { return answer(IntentAnswer::Gone) };
+
     // A renewal has kept the name of its version.
-    let dot: Dot = current.register().filter(|version| earlier.follows(version)).map_or(earlier.dot, Sibling::name);
+    let dot: Dot = match current.register() {
+        Some(version) if earlier.follows(version) => version.name(),
+        _ => earlier.dot,
+    };
     keep(RegisterOutcome::Written { dot, sum: earlier.sum })
 }
 
-/// Like [`result`], but waits for a secondary of that transaction. Another key may have shown the receipt first (N5).
-fn applied_result(current: &Object, request: u64) -> Verdict<'static> {
-    let is_unapplied = |intent: &&Intent| {
-        intent.receipt.id == request && matches!(intent.lock.role, Role::Secondary(_)) && intent.writes()
-    };
-    current.intent().filter(is_unapplied).map_or_else(|| result(current, request), locked)
+/// Like [`result_from_receipt`], but reports the key as locked while it has an unapplied secondary of the transaction.
+///
+/// A retry may find the receipt on another key first. Its client must not get a response before all the intents are
+/// applied (N5).
+fn result_once_applied(current: &Object, request: u64) -> Verdict<'static> {
+    if let Some(intent) = current.intent() {
+        let is_own_secondary = intent.receipt.id == request && matches!(intent.lock.role, Role::Secondary(_));
+        if is_own_secondary && intent.writes() {
+            return locked(intent);
+        }
+    }
+    result_from_receipt(current, request)
 }
 
-/// The verdict on a commit whose primary is gone. Either the primary was aborted, or the same commit has arrived before and another
-/// node has completed the transaction. The coordinator begins again after `Gone`, so that must be certain.
+/// The verdict on a commit whose primary is gone.
+///
+/// Either the primary was aborted, or the same commit has arrived before and another node has completed the
+/// transaction. After `Gone`, the coordinator runs the transaction again, so `Gone` is the response only if no commit
+/// can have happened.
 fn commit_without_primary(
     current: &Object,
     step: &Step,
@@ -282,18 +389,29 @@ fn commit_without_primary(
     if mutant("commits without its primary") {
         return Ok(keep(RegisterOutcome::Written { dot: Round(0).dot(1), sum: None }));
     }
+
     let receipts = current.receipts();
     if receipts.of(step.request).is_some() {
         // The receipt may be that of another attempt, which has yet to apply its secondaries (N5).
-        let unfinished =
-            current.intent().filter(|primary| primary.is_committed() && primary.receipt.id == step.request);
-        return Ok(unfinished.map_or_else(|| answer(IntentAnswer::Repeated), locked));
+        if let Some(primary) = current.intent()
+            && primary.is_committed()
+            && primary.receipt.id == step.request
+        {
+            return Ok(locked(primary));
+        }
+        return Ok(answer(IntentAnswer::Repeated));
     }
-    // The receipt would have a higher counter than the primary. It can have gone by itself, with its row, or with its generation.
-    let may_have_gone = receipts.may_lack_after(step.request, step.serial.counter)
-        || facts.stable.seen.highest(ActorId::REGISTER) > step.serial.counter
-        || current.generation != step.serial.generation;
-    if was_attempted && may_have_gone && !mutant("trusts a missing receipt") {
+
+    if mutant("trusts a missing receipt") {
+        return Ok(answer(IntentAnswer::Gone));
+    }
+
+    // The receipt of a commit would have a higher counter than the primary. There are three ways to lose it.
+    let may_be_forgotten = receipts.may_lack_after(step.request, step.serial.counter);
+    let may_be_reaped = facts.stable.seen.highest(ActorId::REGISTER) > step.serial.counter;
+    let has_new_generation = current.generation != step.serial.generation;
+    let may_have_gone = may_be_forgotten || may_be_reaped || has_new_generation;
+    if was_attempted && may_have_gone {
         reached("commits with a forgotten outcome");
         return Err(Refusal::OutcomeForgotten);
     }

@@ -1,4 +1,8 @@
-//! Compares a request with the version that a row has under its id. The id alone is not enough, since a client may use it twice.
+//! Compares a request with the version that the row stores under the request's id.
+//!
+//! An equal id does not prove that a request is a retry. A client may use one `Idempotency-Key` for two different
+//! writes, and the id has only a short hash of the content to tell them apart. So while the row still has the version,
+//! the retry rules also compare the value and the metadata.
 
 use std::borrow::Cow;
 
@@ -7,7 +11,7 @@ use crate::{Change, Metadata, Object, Sibling};
 /// The first bit of an id, which says that a client has chosen it.
 const CHOSEN_BY_CLIENT: u64 = 1 << 63;
 
-/// The write with the id under which the row already has it.
+/// Returns the write, with its id changed if the row has its first attempt under an older form of that id.
 ///
 /// 1. A client writes, and loses the response.
 /// 2. The data directory is migrated. Migrated versions have the whole hash of their `Idempotency-Key` as their id, without the
@@ -16,8 +20,10 @@ const CHOSEN_BY_CLIENT: u64 = 1 << 63;
 pub(in crate::row) fn under_stored_id<'a>(change: &'a Change, row: &Object) -> Cow<'a, Change> {
     let own_id = change.metadata.write_id;
     let first_attempt = row.siblings.iter().find(|stored| {
-        Metadata::is_same_request(own_id, stored.metadata.write_id | CHOSEN_BY_CLIENT) && has_content_of(change, stored)
+        let marked_id = stored.metadata.write_id | CHOSEN_BY_CLIENT;
+        Metadata::is_same_request(own_id, marked_id) && has_content_of(change, stored)
     });
+
     let stored_id = first_attempt.map_or(0, |stored| stored.metadata.write_id);
     if stored_id == 0 || stored_id == own_id {
         return Cow::Borrowed(change);
@@ -30,8 +36,9 @@ pub(in crate::row) fn under_stored_id<'a>(change: &'a Change, row: &Object) -> C
 
 /// Whether a version that was written under the id of this request belongs to another request.
 ///
-/// A client uses one `Idempotency-Key` for two values, whose short hashes in the id happen to be equal. The second write would get
-/// the response of the first one, and its value would be lost.
+/// 1. Ann PUTs `a` with an `Idempotency-Key`.
+/// 2. She PUTs `b` with the same key. The short hashes of `a` and `b` happen to be equal, so the ids are too.
+/// 3. She would get the response of the first write, and `b` would be lost.
 pub(in crate::row) fn has_only_id_of(change: &Change, version: &Sibling) -> bool {
     if !Metadata::is_chosen_by_client(change.metadata.write_id) {
         return false;
@@ -48,7 +55,7 @@ pub(in crate::row) fn has_only_id_of(change: &Change, version: &Sibling) -> bool
 
 /// Whether a version with the id of this request is what the request would write.
 pub(in crate::row) fn would_write(change: &Change, earlier: &Sibling) -> bool {
-    // A document does not keep the text of a request. A part of the id stands for it.
+    // A document does not keep the text of a request, so the content hash in the id has to suffice.
     change.edit.is_some() || has_content_of(change, earlier)
 }
 

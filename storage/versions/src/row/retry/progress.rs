@@ -1,51 +1,69 @@
-//! The requests that are applied again although the row has their receipt.
+//! The few requests to an eventual bucket that are applied again although the row has their receipt.
+//!
+//! A receipt normally means that the request is done. There are two exceptions:
+//!
+//! - **An overwrite can take two rounds.** A blind PUT must replace all earlier writes, but its coordinator may lack
+//!   some. The other replicas report such versions when they acknowledge the write. The coordinator may then write the
+//!   value again under the same id, with a context that covers those versions and its own first round.
+//! - **A script may use one `Idempotency-Key` for all its renewals.** See [`renews_again`].
 
 use crate::row::value;
 use crate::{Change, Conflict, Metadata, Object, Receipt};
 
-/// How far a request has come of which the row has a receipt. Unless it is done, this attempt is applied too.
+/// How far a request with a receipt has come. Unless it is done, the present attempt is applied too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(super) enum RequestProgress {
+    /// The attempt gets the first response again.
     Done,
     /// See [`renews_again`].
     RenewsAgain,
-    /// A forwarded overwrite has missed a version at another replica, and its coordinator writes it again to replace that. If it
-    /// got the first response instead, the client would read the value that it has overwritten.
+    /// A forwarded overwrite has missed a version at another replica, and its coordinator now writes it again to
+    /// replace that version. If it got the first response instead, the client would read the value that it has
+    /// overwritten.
     SecondRound,
-    /// The same, but the first coordinator failed before its second round, and the forwarding node has asked this replica.
+    /// An overwrite needs its second round, but its coordinator has failed before that. The forwarding node has asked
+    /// this replica instead.
     Abandoned,
 }
 
-pub(super) fn progress(earlier: &Receipt, row: &Object, change: &Change) -> Progress {
+/// Decides how far the request has come that left the receipt `earlier`. `change` is its present attempt.
+pub(super) fn progress(earlier: &Receipt, row: &Object, change: &Change) -> RequestProgress {
     // A write with an `Idempotency-Key` has read the replicas before it began, so it needs no second round.
     if Metadata::is_chosen_by_client(earlier.id) {
-        return if renews_again(change, row, earlier) { Progress::RenewsAgain } else { Progress::Done };
+        if renews_again(change, row, earlier) {
+            return RequestProgress::RenewsAgain;
+        }
+        return RequestProgress::Done;
     }
 
-    // These have read the replicas as well.
+    // Edits, conditional writes and writes of several siblings have read the replicas as well.
     let stores_siblings = change.beside.is_some() && change.conflict != Conflict::Lww;
     if change.edit.is_some() || change.condition.is_some() || stores_siblings {
-        return Progress::Done;
+        return RequestProgress::Done;
     }
 
+    // A second round has the dot of the first in its context.
     if change.context.as_ref().is_some_and(|context| context.contains(earlier.dot)) {
-        return Progress::SecondRound;
+        return RequestProgress::SecondRound;
     }
 
-    // A retry has finished the write, and its response may be with the client. If a further attempt took its place, the client's
-    // next write would not replace that one, and the client would get its own old value as a sibling.
+    // 1. A retry has finished the write, and the client gets a context with its dot.
+    // 2. A further attempt arrives late. If it were applied, the value would get another dot.
+    // 3. The client's next write would not cover that dot, and it would get its own old value as a sibling.
     if earlier.is_retried {
-        return Progress::Done;
+        return RequestProgress::Done;
     }
 
     // Another client has replaced the version. A further attempt would bring it back.
     if row.written_as(earlier.id).is_none() {
-        return Progress::Done;
+        return RequestProgress::Done;
     }
 
+    // The write is unfinished if the row still has a version that the write should replace.
     let seen = value::seen_by(change, row);
     let mut others = row.siblings.iter().filter(|version| version.metadata.write_id != earlier.id);
-    if others.any(|version| seen.contains(version.dot)) { Progress::Abandoned } else { Progress::Done }
+    let has_missed_version = others.any(|version| seen.contains(version.dot));
+    if has_missed_version { RequestProgress::Abandoned } else { RequestProgress::Done }
 }
 
 /// Whether a renewal with this receipt is applied once more.
@@ -57,9 +75,14 @@ pub(in crate::row) fn renews_again(change: &Change, row: &Object, earlier: &Rece
         return false;
     }
 
-    // A first attempt waits in a frozen node, while its client retries and then sets another TTL. It must not undo that.
+    // 1. Ann's renewal waits in a frozen node, and her retry succeeds elsewhere.
+    // 2. She sets another TTL.
+    // 3. The frozen node wakes. Its attempt is not marked as a retry, and would undo the later TTL.
+    //
+    // Such an attempt has the same number in its series as the receipt. Without a series, the only sign is that the
+    // receipt was left by a client's retry.
     let is_overtaken = match (earlier.series, change.attempt.series) {
-        (Some(its), Some(own)) => its == own,
+        (Some(stored), Some(sent)) => stored == sent,
         _ => earlier.is_resent,
     };
     if is_overtaken {

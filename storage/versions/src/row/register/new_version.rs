@@ -1,0 +1,101 @@
+//! Computes the value and the metadata that a write gives a register, once the write's conditions are known to hold.
+
+use bytes::Bytes;
+use rondo_simulation::mutant;
+
+use super::{Facts, Operation, without_dot};
+use crate::document::DocumentError;
+use crate::register::number_text;
+use crate::{Change, Metadata, Object, PastWrite, Sibling};
+
+/// The value that a write stores.
+pub(super) struct NewValue {
+    /// `None` for a delete.
+    value: Option<Bytes>,
+    /// The number after an addition.
+    sum: Option<i64>,
+}
+
+/// Why an addition or an edit cannot be applied to the present value.
+pub(super) enum ValueError {
+    NotANumber,
+    Invalid(DocumentError),
+}
+
+/// Computes the value of a write: the edited JSON, the sum of an addition, or simply the value that the client has
+/// sent.
+pub(super) fn new_value(
+    operation: &Operation,
+    change: &Change,
+    current: &Object,
+    now_us: u64,
+) -> Result<NewValue, ValueError> {
+    let new = match (&change.edit, operation) {
+        (Some(edit), _) => {
+            let json = current.live(now_us).next().and_then(|version| version.value.as_deref());
+            let (json, sum) = edit.applied_to(json).map_err(ValueError::Invalid)?;
+            NewValue { value: Some(json), sum }
+        }
+        (None, Operation::Add(summand, ..)) => {
+            let number = current.number(now_us).ok_or(ValueError::NotANumber)?;
+            let sum = number.checked_add(*summand).ok_or(ValueError::NotANumber)?;
+            NewValue { value: Some(number_text(sum)), sum: Some(sum) }
+        }
+        (None, _) => NewValue { value: change.value.clone(), sum: None },
+    };
+
+    if mutant("ignores bounds") {
+        return Ok(new);
+    }
+    if let Operation::Add(_, bounds, _) = operation
+        && let Some(sum) = new.sum
+        && !bounds.allow(sum)
+    {
+        return Err(ValueError::Invalid(DocumentError::OutOfBounds(sum)));
+    }
+    Ok(new)
+}
+
+/// Builds the version with this value. Its dot, and the counter of its own past write, are filled in when it is
+/// written.
+pub(super) fn new_version(new: NewValue, change: &Change, current: &Object, facts: &Facts<'_>) -> Sibling {
+    let NewValue { value, sum } = new;
+    let now_us = facts.now_us;
+
+    // Before cluster version 8, a row has no receipts, and each version lists the earlier writes too.
+    let earlier_writes = match current.register() {
+        Some(version) if !facts.keeps_receipts(current) => &version.metadata.past_writes[..],
+        _ => &[],
+    };
+    let own_write = PastWrite { id: change.metadata.write_id, counter: 0, sum, at_ms: now_us / 1_000 };
+    let past_writes = PastWrite::remember(earlier_writes, own_write);
+
+    // A tombstone never expires.
+    let expiration = if value.is_some() { change.ttl } else { None };
+    let expires_us = facts.expires_us(expiration);
+    let mut metadata =
+        Metadata { modified_us: now_us, expires_us, write_id: 0, past_writes, intent: None, ..change.metadata.clone() };
+
+    // An edit changes only a part of the value, so the user metadata stays, and so may the TTL.
+    if let Some(edit) = &change.edit
+        && let Some(before) = current.live(now_us).next()
+    {
+        metadata.user.clone_from(&before.metadata.user);
+        if edit.keeps_ttl {
+            metadata.expires_us = before.metadata.expires_us;
+        }
+    }
+
+    // A sum is text. But a number that was JSON stays so, or listings and watches would suddenly show it as a string.
+    if sum.is_some()
+        && let Some(before) = current.live(now_us).find(|version| is_json(version))
+    {
+        metadata.content_type = before.metadata.content_type.clone();
+    }
+
+    without_dot(value, metadata)
+}
+
+fn is_json(version: &Sibling) -> bool {
+    std::str::from_utf8(&version.metadata.content_type).is_ok_and(rondo_text::is_json)
+}
