@@ -1,4 +1,10 @@
 //! The input and the results of writes to the store.
+//!
+//! The coordinator describes a client's write as a [`Change`], and the store of the coordinating replica returns an
+//! [`Updated`]. The other replicas merge the envelope in it, and their stores return a [`MergeOutcome`].
+//!
+//! One request can have several *attempts*, because a client or a forwarding node that gets no response tries again.
+//! [`Attempt`] has what a replica needs to apply the request only once.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -45,15 +51,15 @@ pub struct Change {
     pub siblings_max: u16,
     /// What the write does to a document, or to the JSON in a register. `value` then is the text of the request.
     pub edit: Option<Box<Edit>>,
-    /// Set if the write replaces all that the replica has, and all that its context covers. It then stores these versions beside its
-    /// own, in the same step. Of each, only the value, the metadata, the TTL, the edit and the fingerprint count. Only from
-    /// cluster version 9 on.
+    /// Further versions that the write stores beside its own, as siblings, in the same step. Such a write replaces all
+    /// that the replica has, and all that its context covers. Of each further version, only the value, the metadata,
+    /// the TTL, the edit and the fingerprint are used. Only from cluster version 9 on.
     pub beside: Option<Box<[Change]>>,
     /// The durability of the write when it is acknowledged.
     pub durability: Durability,
     /// What tells this attempt from others of the same request.
     pub attempt: Attempt,
-    /// What the coordinator tells its own store. It does not travel.
+    /// What the coordinator tells its own store. It is never sent to another node.
     pub findings: Findings,
 }
 
@@ -62,7 +68,7 @@ pub struct Change {
 pub struct Attempt {
     /// Whether this is a retry, so that an earlier attempt may have been applied. Only from cluster version 8 on.
     pub is_repeated: bool,
-    /// Whether the client has said so, and not only a node that forwards the request.
+    /// Whether the client itself has marked the request as a retry, and not only a node that forwards it.
     pub is_resent: bool,
     /// When the first attempt began at the earliest, in µs since 1970, by the slowest clock among the members.
     pub since_us: u64,
@@ -76,16 +82,17 @@ pub struct Attempt {
     pub fingerprint: Option<NonZeroU64>,
     /// The position of the request, if it is a line of a batch. Only from cluster version 9 on.
     pub position: Option<LinePosition>,
-    /// Whether the request is one of very many that its batch has in progress. It is then refused as busy rather than hold a
-    /// large value, and the batch makes an ordinary attempt. Only from cluster version 9 on.
+    /// Whether the request is one of very many that its batch has in progress. If it would have to hold a large value,
+    /// it is refused as busy, and the batch sends it again as an ordinary request. Only from cluster version 9 on.
     pub is_extra: bool,
     /// Whether an operator restores the key. The node's own limit on the size of siblings is then four times as high. Only from cluster
     /// version 11 on.
     pub is_restore: bool,
     /// For a register: whether the write is refused if the present value has a TTL. Only from cluster version 11 on.
     pub guards_ttl: bool,
-    /// For a register: a time in µs since 1970 that all attempts of one node share, and below which none leaves its receipt. 0 if
-    /// there is none, as before cluster version 9.
+    /// For a register: when the node that the client asked began the request, in µs since 1970, by the fastest clock in
+    /// the cluster. All attempts of that node have the same time, and none of them dates its receipt earlier. 0 if it
+    /// is not known, as before cluster version 9.
     pub asked_us: u64,
 }
 
@@ -98,30 +105,33 @@ pub struct Findings {
     pub is_weak: bool,
     /// Whether the replicas that were read are a majority of one site only.
     pub is_local: bool,
-    /// Whether the store must do with what was learnt. Otherwise it can ask for more with `Behind`.
+    /// Whether the store must decide with what was learnt. Otherwise it can ask for more by refusing with `Behind`.
     pub is_final: bool,
-    /// The dot that the write got in its first round, if that has found versions for which it is written again.
+    /// If the write is made a second time, to replace versions that it had missed: the dot of its first round.
     pub first_round: Option<Dot>,
 }
 
 impl Change {
     /// The id under which the write leaves a receipt.
     pub fn request_id(&self) -> Option<u64> {
-        Some(self.metadata.write_id).filter(|&id| id != 0)
+        let id = self.metadata.write_id;
+        if id == 0 { None } else { Some(id) }
     }
 
-    /// Whether a receipt may not keep this attempt from being carried out. That holds for a renewal that is not marked as a
+    /// Whether this attempt may be applied even if it has a receipt. That holds for a renewal that is not marked as a
     /// retry: earlier releases ignored its `Idempotency-Key`, so a script may use one key for all its renewals.
     pub fn may_renew_again(&self) -> bool {
-        let refreshes = self.edit.as_ref().is_some_and(|edit| matches!(edit.action, Action::Refresh));
-        (refreshes || self.renews())
-            && Metadata::is_chosen_by_client(self.metadata.write_id)
-            && !self.attempt.is_repeated
+        let renews_document = self.edit.as_ref().is_some_and(|edit| matches!(edit.action, Action::Refresh));
+        let is_renewal = renews_document || self.renews();
+        is_renewal && Metadata::is_chosen_by_client(self.metadata.write_id) && !self.attempt.is_repeated
     }
 
     /// Whether the write only gives a version a new TTL.
     pub fn renews(&self) -> bool {
-        matches!(self.condition, Some(Condition::Renewing(_))) && !mutant("renews as a new version")
+        if mutant("renews as a new version") {
+            return false;
+        }
+        matches!(self.condition, Some(Condition::Renewing(_)))
     }
 
     /// Whether the write has to read the JSON of the stored value.
@@ -146,7 +156,7 @@ impl Change {
 
     /// The TTL of the version that the write makes. A tombstone has none.
     pub(crate) fn expiration(&self) -> Option<Expiration> {
-        self.ttl.filter(|_| self.value.is_some())
+        if self.value.is_some() { self.ttl } else { None }
     }
 
     /// Whether the store has all that a quorum of the replicas held when the attempt began.
@@ -154,14 +164,15 @@ impl Change {
         self.has_read_replicas() && !self.findings.is_local
     }
 
-    /// Whether it has all that the quorum of this write held then.
+    /// Whether the coordinator has read the write's quorum first, even if that is only the majority of one site. A
+    /// conditional write always does.
     pub(crate) fn has_read_replicas(&self) -> bool {
         self.condition.is_some() || self.findings.learnt.is_some()
     }
 }
 
-/// The result of a [`Change`]. The write is queued, and the next read-modify-write sees it. It is durable when `done`
-/// reports success.
+/// The result of a [`Change`]. The write is queued, and the next read-modify-write sees it. It is durable when the
+/// caller's `done` callback reports success.
 #[derive(Clone, Debug)]
 pub struct Updated {
     /// The envelope to send to the other replicas.
@@ -183,7 +194,8 @@ pub struct Updated {
     pub has_counters: bool,
     /// The receipts that the client's token must cite (V14).
     pub citations: Citations,
-    /// Whether this is the answer of an earlier attempt. The store cannot tell if the client or a node has made that one.
+    /// Whether this is the response of an earlier attempt. The store cannot tell whether the client or a forwarding
+    /// node has made that attempt.
     pub is_replayed: bool,
     /// The digest of the row that the write has replaced, if the new one
     /// [includes its receipts](crate::row::Applied::includes_old_receipts). The store sets it.
@@ -200,7 +212,7 @@ impl Updated {
     }
 }
 
-/// The result of a replica's write.
+/// The result of a replica's write. `done` is the callback that the caller has passed to the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MergeOutcome {
     /// The write is queued, and `done` will be called.

@@ -1,10 +1,10 @@
-//! Conditions of a client's write.
+//! The conditions of a client's write, such as `If-Match`, and their evaluation against an object.
 
 use crate::document::FieldTest;
 use crate::{Conflict, ETag, Object};
 
-/// A condition of a write. It is judged under the key's lock, in one step with the write, against the versions that a
-/// reader would get. Deleted and expired values count as missing. It is atomic only among the writes of one
+/// A condition of a write. It is evaluated under the key's lock, in one step with the write, against the versions that
+/// a reader would get. Deleted and expired values count as missing. It is atomic only among the writes of one
 /// coordinating replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
@@ -28,19 +28,11 @@ impl Condition {
 
     /// Returns true if the condition holds for the object at this time (µs since 1970).
     pub fn holds(&self, object: &Object, now_us: u64, conflict: Conflict) -> bool {
-        let is_there = || object.shown(now_us, conflict).next().is_some();
+        let has_value = || object.shown(now_us, conflict).next().is_some();
         match self {
-            Self::Absent => !is_there(),
-            Self::Present => is_there(),
-            Self::AnyOf(etags) => {
-                // The client may have got the ETag of another attempt of the same write.
-                let mut shown = object.shown(now_us, conflict);
-                let only = shown.next().filter(|version| version.metadata.write_id != 0 && shown.next().is_none());
-                let duplicates = only.into_iter().flat_map(|version| object.attempts_of(version.dot));
-                let mut names =
-                    object.etag(now_us, conflict).into_iter().chain(duplicates.filter_map(|dot| ETag::of([dot])));
-                names.any(|current| etags.contains(&current))
-            }
+            Self::Absent => !has_value(),
+            Self::Present => has_value(),
+            Self::AnyOf(etags) => matches_any(etags, object, now_us, conflict),
             Self::Renewing(etag) => object.etag(now_us, conflict).as_ref() == Some(etag),
             Self::Fields(tests) => {
                 let value = object.shown(now_us, conflict).next().and_then(|version| version.value.as_deref());
@@ -56,4 +48,22 @@ impl Condition {
             Self::Present | Self::Fields(_) => false,
         }
     }
+}
+
+/// Whether one of the ETags names the versions that a reader gets.
+fn matches_any(etags: &[ETag], object: &Object, now_us: u64, conflict: Conflict) -> bool {
+    if object.etag(now_us, conflict).is_some_and(|current| etags.contains(&current)) {
+        return true;
+    }
+
+    // If the key has a single version and its request was applied twice, the client may have got the ETag of the other
+    // attempt.
+    let mut shown = object.shown(now_us, conflict);
+    let Some(version) = shown.next() else { return false };
+    if version.metadata.write_id == 0 || shown.next().is_some() {
+        return false;
+    }
+
+    let mut attempt_etags = object.attempts_of(version.dot).filter_map(|dot| ETag::of([dot]));
+    attempt_etags.any(|etag| etags.contains(&etag))
 }

@@ -2,8 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What a bucket does with concurrent versions. Replicas keep and merge versions alike under the first two policies. A
-/// change between them changes what readers get and what the next write replaces, but not the stored state.
+/// What a bucket does with concurrent versions.
+///
+/// Replicas store and merge versions in the same way under `Siblings` and `Lww`. Switching between these two changes
+/// what readers get and what the next write replaces, but not the stored state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Conflict {

@@ -1,9 +1,12 @@
 //! Causal contexts: the set of writes that a client or an object has seen, as a version vector with gaps.
 //!
-//! The papers use a vector and single dots beyond it. Both are ranges of one actor's counters: an entry (a, c) of the
-//! vector is the range 1..=c, and a dot is the range of its own counter. Ranges also express "everything except one
-//! unseen sibling" in two entries. A vector plus dots would grow with every write of a client that never reads
-//! (`docs/decisions/0003-dotted-version-vectors.md`).
+//! A write is identified by its dot: an actor and a counter. A context *covers* the dots that it contains, and stores
+//! them as ranges of each actor's counters.
+//!
+//! The papers on dotted version vectors use a vector and single dots beyond it. Both are ranges too: an entry (a, c) of
+//! the vector is the range 1..=c, and a dot is the range of its own counter. But ranges can also express "everything
+//! except one unseen sibling" in two entries, whereas a vector plus dots would grow with every write of a client that
+//! never reads (`docs/decisions/0003-dotted-version-vectors.md`).
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -22,7 +25,8 @@ pub(crate) struct Range {
 impl Range {
     /// The range of one dot. `None` for counter 0, which no write has.
     fn of(dot: Dot) -> Option<Self> {
-        Some(Self { actor: dot.actor, after: dot.counter.checked_sub(1)?, upto: dot.counter })
+        let after = dot.counter.checked_sub(1)?;
+        Some(Self { actor: dot.actor, after, upto: dot.counter })
     }
 
     /// Returns true if the ranges overlap or are adjacent, so that they form one range.
@@ -80,31 +84,43 @@ impl CausalContext {
 
     /// Removes one dot and nothing else.
     pub(crate) fn remove(&mut self, dot: Dot) {
-        Range::of(dot).into_iter().for_each(|range| self.cut(range));
+        if let Some(range) = Range::of(dot) {
+            self.cut(range);
+        }
     }
 
     /// Removes everything that `other` covers.
     pub(crate) fn subtract(&mut self, other: &Self) {
-        other.ranges.iter().for_each(|range| self.cut(*range));
+        for range in &other.ranges {
+            self.cut(*range);
+        }
     }
 
     /// The writes that both contexts cover.
     pub(crate) fn shared_with(&self, other: &Self) -> Self {
-        let (mut shared, mut only_here) = (self.clone(), self.clone());
+        let mut only_here = self.clone();
         only_here.subtract(other);
+
+        let mut shared = self.clone();
         shared.subtract(&only_here);
         shared
     }
 
+    /// Removes the counters in `gap`. Each range that overlaps it is replaced by its parts below and above the gap.
     fn cut(&mut self, gap: Range) {
-        while let Some(&whole) = self.range_at(gap.actor, gap.after + 1).filter(|range| range.after < gap.upto) {
-            let at = self.position(gap.actor, gap.after + 1);
-            let rest = [Range { upto: gap.after, ..whole }, Range { after: gap.upto, ..whole }];
-            self.ranges.splice(at..=at, rest.into_iter().filter(|range| range.after < range.upto));
+        while let Some(&overlapping) = self.range_at(gap.actor, gap.after + 1)
+            && overlapping.after < gap.upto
+        {
+            let below = Range { upto: gap.after, ..overlapping };
+            let above = Range { after: gap.upto, ..overlapping };
+            let rest = [below, above].into_iter().filter(|range| range.after < range.upto);
+
+            let index = self.position(gap.actor, gap.after + 1);
+            self.ranges.splice(index..=index, rest);
         }
     }
 
-    /// The part with higher counters than this one.
+    /// The part of the context whose counters are higher than `counter`.
     pub(crate) fn above(&self, counter: u64) -> Self {
         let ranges = self.ranges.iter().map(|range| Range { after: range.after.max(counter), ..*range });
         Self { ranges: ranges.filter(|range| range.after < range.upto).collect() }
@@ -126,7 +142,7 @@ impl CausalContext {
         }
     }
 
-    /// Returns true if the context covers a dot later than this one.
+    /// Returns true if the context covers a dot of any actor that ranks above this one: by counter, then by actor.
     pub fn is_above(&self, dot: Dot) -> bool {
         self.actors().any(|(actor, counter)| (counter, actor) > (dot.counter, dot.actor))
     }
@@ -157,11 +173,15 @@ impl CausalContext {
         self.ranges.retain(|range| is_kept(range.actor));
     }
 
-    /// Removes what `known` covers, from the beginning of each range.
+    /// Shortens each range from its beginning, as far as `known` covers it. No range is split, so the context never
+    /// grows.
     pub(crate) fn settle(&mut self, known: &Self) {
         for range in &mut self.ranges {
-            let covering = known.range_at(range.actor, range.after + 1).filter(|known| known.after <= range.after);
-            range.after = covering.map_or(range.after, |known| known.upto);
+            if let Some(covering) = known.range_at(range.actor, range.after + 1)
+                && covering.after <= range.after
+            {
+                range.after = covering.upto;
+            }
         }
         self.ranges.retain(|range| range.after < range.upto);
     }
@@ -199,37 +219,58 @@ impl CausalContext {
         self.encoded_len() <= ContextTokens::CONTEXT_BYTES_MAX
     }
 
-    /// Cuts the context to the size of a client's token. The ranges that cover `first` are kept first, then the newest.
-    /// The client then counts as having seen less, which can leave an extra sibling but never loses a write.
+    /// Cuts the context to the size of a client's token. It prefers the ranges that cover the dots in `first`, and then
+    /// the newest. The client then counts as having seen less, which can leave an extra sibling but never loses a
+    /// write.
     pub(crate) fn fitted(self, first: impl IntoIterator<Item = Dot>) -> Self {
         if self.fits() {
             return self;
         }
+
         let first: Self = first.into_iter().collect();
-        let covers_one =
-            |range: &Range| first.range_at(range.actor, range.after + 1).is_some_and(|one| one.after < range.upto);
-        let mut newest = self;
-        newest.ranges.sort_by_key(|range| std::cmp::Reverse((covers_one(range), range.upto, range.actor)));
-        let fits = |count: usize| {
-            let mut part = Self { ranges: newest.ranges[..count].into() };
-            part.ranges.sort_by_key(|range| (range.actor, range.after));
-            part.fits().then_some(part)
-        };
-        let (mut low, mut high) = (0, newest.len());
+        let is_preferred = |range: &Range| first.has_any_in(range);
+        let mut by_priority = self.ranges;
+        by_priority.sort_by_key(|range| std::cmp::Reverse((is_preferred(range), range.upto, range.actor)));
+
+        // Search for the highest number of ranges that fits. It is always between `low` and `high`.
+        let mut low = 0;
+        let mut high = by_priority.len();
         while low < high {
             let middle = (low + high).div_ceil(2);
-            if fits(middle).is_some() { low = middle } else { high = middle - 1 }
+            if Self::of_unsorted(&by_priority[..middle]).fits() {
+                low = middle;
+            } else {
+                high = middle - 1;
+            }
         }
-        fits(low).unwrap_or_default()
+        Self::of_unsorted(&by_priority[..low])
     }
 
-    /// Keeps the first range of each actor, and its latest ones. A client that never reads gains a range with each write that
-    /// follows the write of another. The old ones matter only to a replica that has missed all the later ones, which then shows
-    /// an extra sibling until it is repaired.
+    /// Returns true if the context covers any counter in this range.
+    fn has_any_in(&self, range: &Range) -> bool {
+        self.range_at(range.actor, range.after + 1).is_some_and(|held| held.after < range.upto)
+    }
+
+    /// Makes a context of some of another context's ranges, which may be in any order.
+    fn of_unsorted(ranges: &[Range]) -> Self {
+        let mut context = Self { ranges: ranges.into() };
+        context.ranges.sort_by_key(|range| (range.actor, range.after));
+        context
+    }
+
+    /// Keeps only the first range of each actor, and its latest ones.
+    ///
+    /// A client that never reads gains a range whenever another client has written between two of its writes. The old
+    /// ranges matter only to a replica that has missed all the later ones, which then shows an extra sibling until it
+    /// is repaired.
     pub(crate) fn thin_out(&mut self) {
-        const LATEST: usize = 64;
+        const LATEST_KEPT: usize = 64;
+
         let by_actor = self.ranges.chunk_by(|a, b| a.actor == b.actor);
-        let kept = by_actor.flat_map(|all| all[..1].iter().chain(&all[all.len().saturating_sub(LATEST).max(1)..]));
+        let kept = by_actor.flat_map(|ranges| {
+            let latest_start = ranges.len().saturating_sub(LATEST_KEPT).max(1);
+            ranges[..1].iter().chain(&ranges[latest_start..])
+        });
         self.ranges = kept.copied().collect();
     }
 
@@ -248,6 +289,7 @@ impl CausalContext {
         self.ranges.partition_point(|range| (range.actor, range.upto) < (actor, counter))
     }
 
+    /// The actor's first range that ends at or above the counter. It may begin above the counter too.
     fn range_at(&self, actor: ActorId, counter: u64) -> Option<&Range> {
         self.ranges.get(self.position(actor, counter)).filter(|range| range.actor == actor)
     }
@@ -256,14 +298,17 @@ impl CausalContext {
     fn add(&mut self, mut range: Range) {
         let start = self.position(range.actor, range.after);
         let touched = self.ranges[start..].iter().take_while(|held| held.touches(&range)).count();
-        let Some(last) = touched.checked_sub(1) else {
+        if touched == 0 {
             self.ranges.insert(start, range);
             return;
-        };
+        }
+
+        // The first touched range grows to span all of them, and the others are removed.
+        let last = start + touched - 1;
         range.after = range.after.min(self.ranges[start].after);
-        range.upto = range.upto.max(self.ranges[start + last].upto);
+        range.upto = range.upto.max(self.ranges[last].upto);
         self.ranges[start] = range;
-        self.ranges.drain(start + 1..=start + last);
+        self.ranges.drain(start + 1..=last);
     }
 }
 
@@ -271,7 +316,9 @@ impl CausalContext {
 impl FromIterator<Dot> for CausalContext {
     fn from_iter<I: IntoIterator<Item = Dot>>(dots: I) -> Self {
         let mut context = Self::default();
-        dots.into_iter().for_each(|dot| context.insert(dot));
+        for dot in dots {
+            context.insert(dot);
+        }
         context
     }
 }

@@ -26,8 +26,10 @@ impl fmt::Debug for ActorId {
     }
 }
 
-/// The name of one write: the storage instance that coordinated it and the instance's counter for the key. The counter
-/// is max(the key's highest + 1, hybrid clock in µs) and is never used twice.
+/// The unique id of one write: the storage instance that coordinated it, and a counter.
+///
+/// The counter is close to the time of the write in µs, but always above every counter that the instance has used for
+/// the key. So no dot is used twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Dot {
     /// The storage instance that coordinated the write.

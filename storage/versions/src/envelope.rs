@@ -1,4 +1,15 @@
-//! The envelope: the encoded form of an object, on disk and between peers. Byte table: `docs/internals/formats.md`.
+//! The envelope: the encoded form of an object, on disk and between nodes.
+//!
+//! An envelope has these parts, in this order. `docs/internals/formats.md` has the byte table.
+//!
+//! 1. The receipts, if the object has any, behind a format byte of their own.
+//! 2. A format byte, and in most formats the bucket's generation.
+//! 3. The context.
+//! 4. The versions, each with its dot, its metadata and its value. A document has its entries here instead.
+//! 5. A checksum, which is also the object's digest.
+//!
+//! Replicas compare digests, so each state must have exactly one encoding (V5). The decoder rejects all others, such as
+//! a flag that announces an empty field.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -28,7 +39,7 @@ pub enum EnvelopeError {
 
 /// The format of objects of the first generation.
 const VERSION: u8 = 1;
-/// The format of all others, in which the generation follows this byte.
+/// The format of objects of later generations. The generation follows the format byte.
 const VERSION_WITH_GENERATION: u8 = 2;
 /// The format of documents. The generation follows, and entries take the place of siblings.
 const VERSION_OF_DOCUMENTS: u8 = 3;
@@ -40,7 +51,7 @@ const BYTES_MIN: usize = 1 + 1 + 1 + CHECKSUM_BYTES;
 /// The smallest sibling: actor, distance, flags, time.
 const SIBLING_BYTES_MIN: usize = 1 + 1 + 1 + 8;
 
-/// Flags for the optional parts of a sibling.
+// The flags for the optional parts of a sibling.
 const VALUE: u8 = 1;
 const CONTENT_TYPE: u8 = 2;
 const CONTENT_ENCODING: u8 = 4;
@@ -49,7 +60,8 @@ const EXPIRES: u8 = 16;
 const WRITE_ID: u8 = 32;
 const PAST_WRITES: u8 = 64;
 const MORE_FLAGS: u8 = 128;
-/// The flags in a second byte, from cluster version 7 on. Its other bits are reserved for later formats and must be 0.
+
+// The flags in a second byte, which `MORE_FLAGS` announces, from cluster version 7 on.
 const OVERWRITE: u8 = 1;
 const RENEWED: u8 = 2;
 /// From cluster version 8 on.
@@ -59,6 +71,9 @@ const SITE: u8 = 8;
 const INTENT: u8 = 16;
 /// From cluster version 10 on.
 const RESTORED: u8 = 32;
+/// The other bits of the second byte are reserved for later formats, and must be 0.
+const KNOWN_MORE_FLAGS: u8 = OVERWRITE | RENEWED | REWRITTEN | SITE | INTENT | RESTORED;
+
 /// The smallest past write: id, distance, age, sum.
 const PAST_WRITE_BYTES_MIN: usize = 8 + 1 + 1 + 1;
 
@@ -72,10 +87,12 @@ pub(crate) enum VersionLocation {
 
 /// Encodes an object. `siblings` must be in the order of their dots.
 pub(crate) fn encode(object: &Object, siblings: &[&Sibling]) -> Bytes {
+    // The first pass only counts the bytes, so that the buffer is allocated once.
     let mut length = Length::default();
-    put(&mut length, object, siblings);
+    put_object(&mut length, object, siblings);
+
     let mut buffer = Vec::with_capacity(length.0 + CHECKSUM_BYTES);
-    put(&mut buffer, object, siblings);
+    put_object(&mut buffer, object, siblings);
     sealed(buffer)
 }
 
@@ -84,6 +101,7 @@ pub(crate) fn encode_document(object: &Object, document: &Document) -> Bytes {
     let Object { generation, context, receipts, .. } = object;
     let receipts_bytes = receipts.as_ref().map_or(0, Bytes::len);
     let mut buffer = Vec::with_capacity(receipts_bytes + context.encoded_len() + document.bytes_expected());
+
     put_receipts(&mut buffer, object);
     buffer.put_u8(VERSION_OF_DOCUMENTS);
     buffer.put_varint(generation.0.into());
@@ -92,6 +110,7 @@ pub(crate) fn encode_document(object: &Object, document: &Document) -> Bytes {
     sealed(buffer)
 }
 
+/// Appends the checksum.
 fn sealed(mut buffer: Vec<u8>) -> Bytes {
     let checksum = xxh3_64(&buffer);
     buffer.put_u64(checksum);
@@ -101,15 +120,15 @@ fn sealed(mut buffer: Vec<u8>) -> Bytes {
 
 /// Decodes an envelope and checks everything. The result encodes to the same bytes again.
 pub(crate) fn decode(envelope: &Bytes) -> Result<Object, EnvelopeError> {
-    let body = body_of(envelope)?;
-    if checksum_of(envelope) != Some(xxh3_64(&envelope[..body])) {
+    let body_len = body_len(envelope)?;
+    if checksum_of(envelope) != Some(xxh3_64(&envelope[..body_len])) {
         return Err(EnvelopeError::Checksum);
     }
     decode_verified(envelope)
 }
 
 /// The length of the envelope without its checksum. Checks the version.
-fn body_of(envelope: &[u8]) -> Result<usize, EnvelopeError> {
+fn body_len(envelope: &[u8]) -> Result<usize, EnvelopeError> {
     let body = envelope.len().checked_sub(CHECKSUM_BYTES).ok_or(EnvelopeError::Short)?;
     match envelope[0] {
         VERSION..=VERSION_WITH_RECEIPTS if envelope.len() < BYTES_MIN => Err(EnvelopeError::Short),
@@ -120,21 +139,28 @@ fn body_of(envelope: &[u8]) -> Result<usize, EnvelopeError> {
 
 /// Decodes an envelope without verifying the checksum, so the bytes of the values are not read.
 pub(crate) fn decode_verified(envelope: &Bytes) -> Result<Object, EnvelopeError> {
-    let body = body_of(envelope)?;
-    let mut reader = Reader::new(&envelope[..body]);
+    let body_len = body_len(envelope)?;
+    let mut reader = Reader::new(&envelope[..body_len]);
+
     let (receipts, version) = read_receipts(&mut reader)?;
     let receipts = receipts.map(|receipts| envelope.slice_ref(receipts));
     let generation = read_generation(&mut reader, version)?;
     let context = wire::read_context(&mut reader)?;
+
     if version == VERSION_OF_DOCUMENTS {
         let document = Document::read(&mut reader, &context)?;
         reader.end()?;
+
         let mut object = Object::from_parts(generation, SmallVec::new(), context, receipts);
         object.set_document(document);
         return Ok(object);
     }
+
     let mut actors = SmallVec::<_, 4>::new();
-    context.actors().for_each(|actor| actors.push(actor));
+    for actor in context.actors() {
+        actors.push(actor);
+    }
+
     let mut siblings = SmallVec::<Sibling, 1>::new();
     for _ in 0..reader.count(SIBLING_BYTES_MIN)? {
         let dot = read_dot(&mut reader, &actors)?;
@@ -146,6 +172,7 @@ pub(crate) fn decode_verified(envelope: &Bytes) -> Result<Object, EnvelopeError>
         }
         siblings.push(read_sibling(&mut reader, dot, envelope, VersionLocation::Row)?);
     }
+
     reader.end()?;
     Ok(Object::from_parts(generation, siblings, context, receipts))
 }
@@ -153,10 +180,12 @@ pub(crate) fn decode_verified(envelope: &Bytes) -> Result<Object, EnvelopeError>
 /// The generation of a valid envelope.
 pub(crate) fn generation_of(envelope: &[u8]) -> Generation {
     let mut reader = Reader::new(envelope);
-    read_receipts(&mut reader).and_then(|(_, version)| read_generation(&mut reader, version)).unwrap_or_default()
+    let Ok((_, version)) = read_receipts(&mut reader) else { return Generation::default() };
+    read_generation(&mut reader, version).unwrap_or_default()
 }
 
-/// Whether an envelope has several versions. A document has none, because its versions are merged. The checksum is not verified.
+/// Whether an envelope has several versions. A document never has, because its versions are merged. The checksum is not
+/// verified.
 pub(crate) fn has_siblings(envelope: &[u8]) -> bool {
     count_versions(&mut Reader::new(envelope)).is_ok_and(|count| count > 1)
 }
@@ -181,21 +210,29 @@ fn put_receipts(sink: &mut impl Sink, object: &Object) {
 
 /// Returns the receipts, if there are any, and the format of the rest.
 fn read_receipts<'a>(reader: &mut Reader<'a>) -> Result<(Option<&'a [u8]>, u8), EnvelopeError> {
-    match reader.u8()? {
-        VERSION_WITH_RECEIPTS => match (reader.sized()?, reader.u8()?) {
-            (receipts, version @ VERSION..=VERSION_OF_DOCUMENTS) => Ok((Some(receipts), version)),
-            _ => Err(EnvelopeError::Content("an unknown format after the receipts")),
-        },
-        version => Ok((None, version)),
+    let first_byte = reader.u8()?;
+    if first_byte != VERSION_WITH_RECEIPTS {
+        return Ok((None, first_byte));
     }
+
+    let receipts = reader.sized()?;
+    let version = reader.u8()?;
+    if !(VERSION..=VERSION_OF_DOCUMENTS).contains(&version) {
+        return Err(EnvelopeError::Content("an unknown format after the receipts"));
+    }
+    Ok((Some(receipts), version))
 }
 
 fn read_generation(reader: &mut Reader<'_>, version: u8) -> Result<Generation, EnvelopeError> {
     if version == VERSION {
         return Ok(Generation::FIRST);
     }
-    let number = u32::try_from(reader.varint()?).ok().filter(|number| *number > 0 || version == VERSION_OF_DOCUMENTS);
-    number.map(Generation).ok_or(EnvelopeError::Content("a generation out of range"))
+
+    // A plain object of generation 0 must use the first format, or it would have two encodings.
+    match u32::try_from(reader.varint()?) {
+        Ok(number) if number > 0 || version == VERSION_OF_DOCUMENTS => Ok(Generation(number)),
+        _ => Err(EnvelopeError::Content("a generation out of range")),
+    }
 }
 
 /// The checksum in the last eight bytes of an envelope.
@@ -206,16 +243,20 @@ pub(crate) fn checksum_of(envelope: &[u8]) -> Option<u64> {
     }
 }
 
-fn put(sink: &mut impl Sink, object: &Object, siblings: &[&Sibling]) {
+/// Writes the envelope of an object that is not a document, without the checksum.
+fn put_object(sink: &mut impl Sink, object: &Object, siblings: &[&Sibling]) {
     let Object { generation, context, .. } = object;
     put_receipts(sink, object);
+
     if *generation == Generation::FIRST {
         sink.put_u8(VERSION);
     } else {
         sink.put_u8(VERSION_WITH_GENERATION);
         sink.put_varint(generation.0.into());
     }
+
     wire::put_context(sink, context);
+
     sink.put_varint(siblings.len() as u64);
     for sibling in siblings {
         put_dot(sink, context, sibling.dot);
@@ -226,25 +267,31 @@ fn put(sink: &mut impl Sink, object: &Object, siblings: &[&Sibling]) {
 /// Writes a dot as the index of its actor in the context and the distance from the actor's highest counter. Most dots
 /// take two bytes.
 fn put_dot(sink: &mut impl Sink, context: &CausalContext, dot: Dot) {
-    let place = context.actors().position(|(actor, _)| actor == dot.actor);
-    sink.put_varint(place.expect("an object's context covers the dots of its siblings") as u64);
+    let index = context.actors().position(|(actor, _)| actor == dot.actor);
+    sink.put_varint(index.expect("an object's context covers the dots of its siblings") as u64);
     sink.put_varint(context.highest(dot.actor) - dot.counter);
 }
 
+/// Reads what [`put_dot`] writes. `actors` has the actors of the context, each with its highest counter.
 pub(crate) fn read_dot(reader: &mut Reader<'_>, actors: &[(ActorId, u64)]) -> Result<Dot, EnvelopeError> {
-    let (place, distance) = (reader.varint()?, reader.varint()?);
-    let found = usize::try_from(place).ok().and_then(|place| actors.get(place));
+    let index = reader.varint()?;
+    let distance = reader.varint()?;
+
+    let found = usize::try_from(index).ok().and_then(|index| actors.get(index));
     let &(actor, highest) = found.ok_or(EnvelopeError::Content("a sibling of an unknown actor"))?;
     let counter = highest.checked_sub(distance).ok_or(EnvelopeError::Content("a counter below zero"))?;
     Ok(Dot { actor, counter })
 }
 
+/// Writes a version without its dot: the flags, and then each field that the flags announce.
 pub(crate) fn put_sibling(sink: &mut impl Sink, sibling: &Sibling) {
     let metadata = &sibling.metadata;
+
     sink.put_u8(flags_of(sibling));
     if more_flags_of(metadata) != 0 {
         sink.put_u8(more_flags_of(metadata));
     }
+
     sink.put_u64(metadata.modified_us);
     if metadata.expires_us != 0 {
         sink.put_u64(metadata.expires_us);
@@ -264,6 +311,7 @@ pub(crate) fn put_sibling(sink: &mut impl Sink, sibling: &Sibling) {
     if !metadata.past_writes.is_empty() {
         put_past_writes(sink, sibling);
     }
+
     for text in [&metadata.content_type, &metadata.content_encoding] {
         if !text.is_empty() {
             sink.put_sized(text);
@@ -272,6 +320,7 @@ pub(crate) fn put_sibling(sink: &mut impl Sink, sibling: &Sibling) {
     if !metadata.user.is_empty() {
         put_user(sink, &metadata.user);
     }
+
     if let Some(intent) = &metadata.intent {
         put_intent(sink, intent);
     }
@@ -280,8 +329,10 @@ pub(crate) fn put_sibling(sink: &mut impl Sink, sibling: &Sibling) {
     }
 }
 
+/// Writes the user metadata as pairs of name and value.
 pub(crate) fn put_user(sink: &mut impl Sink, user: &[(Bytes, Bytes)]) {
     sink.put_varint(user.len() as u64);
+
     // Sorted here too, so that the caller's order cannot lead to a second encoding.
     let mut user: SmallVec<&(Bytes, Bytes), 8> = user.iter().collect();
     user.sort_unstable();
@@ -293,59 +344,68 @@ pub(crate) fn put_user(sink: &mut impl Sink, user: &[(Bytes, Bytes)]) {
 
 fn flags_of(sibling: &Sibling) -> u8 {
     let metadata = &sibling.metadata;
-    let has = [
-        (sibling.value.is_some(), VALUE),
-        (!metadata.content_type.is_empty(), CONTENT_TYPE),
-        (!metadata.content_encoding.is_empty(), CONTENT_ENCODING),
-        (!metadata.user.is_empty(), USER),
-        (metadata.expires_us != 0, EXPIRES),
-        (metadata.write_id != 0, WRITE_ID),
-        (!metadata.past_writes.is_empty(), PAST_WRITES),
-        (more_flags_of(metadata) != 0, MORE_FLAGS),
-    ];
-    has.iter().filter(|(has, _)| *has).fold(0, |flags, (_, flag)| flags | flag)
+    flag_if(sibling.value.is_some(), VALUE)
+        | flag_if(!metadata.content_type.is_empty(), CONTENT_TYPE)
+        | flag_if(!metadata.content_encoding.is_empty(), CONTENT_ENCODING)
+        | flag_if(!metadata.user.is_empty(), USER)
+        | flag_if(metadata.expires_us != 0, EXPIRES)
+        | flag_if(metadata.write_id != 0, WRITE_ID)
+        | flag_if(!metadata.past_writes.is_empty(), PAST_WRITES)
+        | flag_if(more_flags_of(metadata) != 0, MORE_FLAGS)
 }
 
 fn more_flags_of(metadata: &Metadata) -> u8 {
-    (if metadata.is_overwrite { OVERWRITE } else { 0 })
-        | (if metadata.is_restored { RESTORED } else { 0 })
-        | (if metadata.renewed_us != 0 { RENEWED } else { 0 })
-        | metadata.site.map_or(0, |_| SITE)
-        | metadata.intent.as_ref().map_or(0, |_| INTENT)
-        | if metadata.first_counter != 0 { REWRITTEN } else { 0 }
+    flag_if(metadata.is_overwrite, OVERWRITE)
+        | flag_if(metadata.is_restored, RESTORED)
+        | flag_if(metadata.renewed_us != 0, RENEWED)
+        | flag_if(metadata.site.is_some(), SITE)
+        | flag_if(metadata.intent.is_some(), INTENT)
+        | flag_if(metadata.first_counter != 0, REWRITTEN)
 }
 
+fn flag_if(is_set: bool, flag: u8) -> u8 {
+    if is_set { flag } else { 0 }
+}
+
+/// Reads what [`put_sibling`] writes. `whole` is the reader's buffer, whose memory the value and the metadata share.
 pub(crate) fn read_sibling(
     reader: &mut Reader<'_>,
     dot: Dot,
     whole: &Bytes,
-    place: VersionLocation,
+    location: VersionLocation,
 ) -> Result<Sibling, EnvelopeError> {
     let flags = reader.u8()?;
     let has = |flag: u8| flags & flag != 0;
-    let more = if has(MORE_FLAGS) { reader.u8()? } else { 0 };
-    if has(MORE_FLAGS) && (more == 0 || more & !(OVERWRITE | RENEWED | REWRITTEN | SITE | INTENT | RESTORED) != 0) {
+    let more_flags = if has(MORE_FLAGS) { reader.u8()? } else { 0 };
+    let has_more = |flag: u8| more_flags & flag != 0;
+
+    if has(MORE_FLAGS) && (more_flags == 0 || more_flags & !KNOWN_MORE_FLAGS != 0) {
         return Err(EnvelopeError::Content("unknown flags"));
     }
-    if more & INTENT != 0 && (place == VersionLocation::Intent || dot.actor != ActorId::REGISTER) {
+
+    let may_have_intent = location == VersionLocation::Row && dot.actor == ActorId::REGISTER;
+    if has_more(INTENT) && !may_have_intent {
         return Err(EnvelopeError::Content("an intent where there can be none"));
     }
+
+    // The fields are read in the order in which they stand here, which must be the order of the format.
     let modified_us = reader.u64()?;
     let metadata = Metadata {
         modified_us,
         expires_us: if has(EXPIRES) { non_zero(reader)? } else { 0 },
-        is_overwrite: more & OVERWRITE != 0,
-        is_restored: more & RESTORED != 0,
-        renewed_us: if more & RENEWED != 0 { non_zero(reader)? } else { 0 },
-        first_counter: if more & REWRITTEN != 0 { non_zero(reader)? } else { 0 },
-        site: if more & SITE != 0 { Some(read_site(reader)?) } else { None },
+        is_overwrite: has_more(OVERWRITE),
+        is_restored: has_more(RESTORED),
+        renewed_us: if has_more(RENEWED) { non_zero(reader)? } else { 0 },
+        first_counter: if has_more(REWRITTEN) { non_zero(reader)? } else { 0 },
+        site: if has_more(SITE) { Some(read_site(reader)?) } else { None },
         write_id: if has(WRITE_ID) { non_zero(reader)? } else { 0 },
         past_writes: if has(PAST_WRITES) { read_past_writes(reader, dot, modified_us)? } else { Vec::new() },
         content_type: if has(CONTENT_TYPE) { non_empty(reader, whole)? } else { Bytes::new() },
         content_encoding: if has(CONTENT_ENCODING) { non_empty(reader, whole)? } else { Bytes::new() },
         user: if has(USER) { read_user(reader, whole)? } else { SmallVec::new() },
-        intent: if more & INTENT != 0 { Some(Arc::new(read_intent(reader, whole)?)) } else { None },
+        intent: if has_more(INTENT) { Some(Arc::new(read_intent(reader, whole)?)) } else { None },
     };
+
     let value = if has(VALUE) { Some(reader.sized_shared(whole)?) } else { None };
     Ok(Sibling { dot, value, metadata })
 }
@@ -358,7 +418,10 @@ fn put_past_writes(sink: &mut impl Sink, sibling: &Sibling) {
     for past in past_writes {
         sink.put_u64(past.id);
         sink.put_varint(sibling.dot.counter - past.counter);
-        sink.put_varint(zigzag((sibling.metadata.modified_us / 1_000).wrapping_sub(past.at_ms) as i64));
+
+        let age_ms = (sibling.metadata.modified_us / 1_000).wrapping_sub(past.at_ms);
+        sink.put_varint(zigzag(age_ms as i64));
+
         match past.sum {
             None => sink.put_u8(0),
             Some(sum) => {
@@ -374,22 +437,28 @@ fn read_past_writes(reader: &mut Reader<'_>, dot: Dot, modified_us: u64) -> Resu
     if count == 0 || count > PastWrite::MAX {
         return Err(EnvelopeError::Content("a wrong number of past writes"));
     }
-    let read = |_| {
-        let (id, distance) = (non_zero(reader)?, reader.varint()?);
-        let counter = dot.counter.checked_sub(distance).ok_or(EnvelopeError::Content("a counter below zero"))?;
-        let at_ms = (modified_us / 1_000).wrapping_sub(from_zigzag(reader.varint()?) as u64);
-        let sum = match reader.u8()? {
-            0 => None,
-            1 => Some(from_zigzag(reader.varint()?)),
-            _ => return Err(EnvelopeError::Content("an unknown kind of sum")),
-        };
-        Ok(PastWrite { id, counter, sum, at_ms })
+    (0..count).map(|_| read_past_write(reader, dot, modified_us)).collect()
+}
+
+fn read_past_write(reader: &mut Reader<'_>, dot: Dot, modified_us: u64) -> Result<PastWrite, EnvelopeError> {
+    let id = non_zero(reader)?;
+    let distance = reader.varint()?;
+    let counter = dot.counter.checked_sub(distance).ok_or(EnvelopeError::Content("a counter below zero"))?;
+
+    let age_ms = from_zigzag(reader.varint()?);
+    let at_ms = (modified_us / 1_000).wrapping_sub(age_ms as u64);
+
+    let sum = match reader.u8()? {
+        0 => None,
+        1 => Some(from_zigzag(reader.varint()?)),
+        _ => return Err(EnvelopeError::Content("an unknown kind of sum")),
     };
-    (0..count).map(read).collect()
+    Ok(PastWrite { id, counter, sum, at_ms })
 }
 
 fn read_site(reader: &mut Reader<'_>) -> Result<NonZeroU32, EnvelopeError> {
-    u32::try_from(reader.varint()?).ok().and_then(NonZeroU32::new).ok_or(EnvelopeError::Content("a site out of range"))
+    let mark = u32::try_from(reader.varint()?).ok().and_then(NonZeroU32::new);
+    mark.ok_or(EnvelopeError::Content("a site out of range"))
 }
 
 fn non_zero(reader: &mut Reader<'_>) -> Result<u64, EnvelopeError> {
@@ -417,9 +486,13 @@ fn read_user(reader: &mut Reader<'_>, whole: &Bytes) -> Result<SmallVec<(Bytes, 
     if count == 0 {
         return Err(EnvelopeError::Content("a flag is set but the user metadata is empty"));
     }
+
     let mut user = SmallVec::with_capacity(count);
     for _ in 0..count {
-        user.push((reader.sized_shared(whole)?, reader.sized_shared(whole)?));
+        let name = reader.sized_shared(whole)?;
+        let value = reader.sized_shared(whole)?;
+        user.push((name, value));
     }
+
     if user.is_sorted() { Ok(user) } else { Err(EnvelopeError::Content("user metadata out of order")) }
 }

@@ -21,11 +21,13 @@ pub struct ETag(String);
 pub struct ETagError;
 
 impl ETag {
-    /// The ETag of a set of dots. Order and retry do not matter. `None` for an empty set.
+    /// The ETag of a set of dots. Their order does not matter, and a dot that occurs twice counts once. `None` for an
+    /// empty set.
     pub fn of(dots: impl IntoIterator<Item = Dot>) -> Option<Self> {
         let mut dots: SmallVec<Dot, 4> = dots.into_iter().collect();
         dots.sort_unstable();
         dots.dedup();
+
         match dots.as_slice() {
             [] => None,
             [dot] => {

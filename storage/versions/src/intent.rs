@@ -1,7 +1,14 @@
-//! Intents: what a transaction leaves beside the value of a register until it is decided (docs/decisions/0099-transactions.md).
+//! Intents: what a transaction stores beside the value of a register until it is decided.
 //!
-//! An intent is a part of its register's version. So it is accepted, repaired and moved with that version, and no other code has to
-//! know about it. The rules that lay and remove one are in `row/register/intents.rs`.
+//! A transaction has one *line* for each key. It runs in two phases (`docs/decisions/0099-transactions.md`):
+//!
+//! 1. A [`Prepare`] has the key's leader evaluate the line, and store ("lay") the result as an [`Intent`]. The intent
+//!    locks the key. The intent on the lowest key is the *primary*, and the others are *secondaries* that point to it.
+//! 2. A [`Step`] commits or aborts the primary, which decides the transaction. Further steps apply or remove the
+//!    secondaries.
+//!
+//! An intent is a part of its register's version. So it is accepted, repaired and moved with that version, and no other
+//! code has to know about it. This file has the types; the rules are in `row/register/intents.rs`.
 
 pub(crate) mod encoding;
 
@@ -38,7 +45,7 @@ pub enum Role {
     Undecided,
     /// It is the primary, and the transaction has happened. These other intents belong to it.
     Committed(Vec<IntentId>),
-    /// It follows this primary.
+    /// It is a secondary, and this primary decides whether it is applied.
     Secondary(IntentId),
 }
 
@@ -56,13 +63,13 @@ pub struct Lock {
 pub enum Effect {
     /// It stays as it is: the line is a check, or the primary has been applied.
     Nothing,
-    /// It gets this version, which is named then.
+    /// It gets this version. The dot by which clients know the version is chosen at that moment.
     Write(Sibling),
     /// It gets this version, which is the present one with another TTL.
     Renewal(Sibling),
 }
 
-/// One line of a transaction that has been judged. No other request can write the key while it is there.
+/// One line of a transaction that has been evaluated. No other request can write the key while the intent is there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Intent {
     /// Its id and its role.
@@ -71,9 +78,10 @@ pub struct Intent {
     pub attempt: u64,
     /// The receipt that it leaves when it is applied, without its dot and its sum. Until then, its time is when the intent was laid.
     pub receipt: Receipt,
-    /// What it does then.
+    /// What happens to the register when the intent is applied.
     pub effect: Effect,
-    /// Whether reads wait for it too. Its transaction has checks without intents, and takes effect when it validates them.
+    /// Whether reads must wait for the intent too. That is so if its transaction has checks that lock nothing. Such a
+    /// transaction takes effect when it validates those checks, which is before its commit (N12).
     pub blocks_reads: bool,
 }
 
@@ -88,7 +96,8 @@ impl Intent {
         matches!(self.lock.role, Role::Committed(_))
     }
 
-    /// Whether its transaction may yet change this key or others. That of a read or a check does not.
+    /// Whether the intent stands for a pending change to this key or to others. The intent of a read or a check does
+    /// not.
     pub fn changes_keys(&self) -> bool {
         self.writes() || self.is_committed()
     }
@@ -110,18 +119,23 @@ impl Object {
     /// The register with the value that it has now, whatever becomes of its intent.
     #[must_use]
     pub fn without_intent(mut self) -> Self {
-        self.siblings.iter_mut().for_each(|version| version.metadata.intent = None);
+        for version in &mut self.siblings {
+            version.metadata.intent = None;
+        }
         self
     }
 
     /// Whether the key has a value or an intent. Then it is in the index of names, and its row is not reaped.
     #[inline]
     pub fn is_in_use(&self) -> bool {
-        self.has_value() || self.intent().is_some() && !rondo_simulation::mutant("reaps intents")
+        if rondo_simulation::mutant("reaps intents") {
+            return self.has_value();
+        }
+        self.has_value() || self.intent().is_some()
     }
 }
 
-/// A request about one line of a transaction. Usually it judges the line, and lays its intent.
+/// A request about one line of a transaction. Usually it evaluates the line, and lays its intent.
 #[derive(Clone, Debug)]
 pub struct Prepare {
     /// A write, an addition or a check. All lines of a transaction have the same write id.
@@ -142,14 +156,15 @@ impl Prepare {
 /// What a [`Prepare`] asks of its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// Judge the line, lay its intent, and say whether an earlier attempt may be forgotten. From cluster version 10 on.
+    /// Evaluate the line, lay its intent, and say whether the key may have forgotten an earlier attempt. From cluster
+    /// version 10 on.
     Lay {
         /// See [`Intent::blocks_reads`].
         blocks_reads: bool,
     },
     /// Like `Lay`, at cluster version 9. There, only the primary decides on a retry, and refuses one that it may have forgotten.
     LayOrRefuse,
-    /// Only judge the line.
+    /// Only evaluate the line, and lay no intent.
     Trial,
     /// Only say whether the transaction has committed. From cluster version 10 on.
     Recall,
@@ -181,7 +196,7 @@ pub enum Action {
     Recall,
 }
 
-/// The answer to a [`Prepare`] or a [`Step`] that has neither written a value nor been refused.
+/// The response to a [`Prepare`] or a [`Step`] that has neither written a value nor been refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IntentAnswer {
     /// The key has this intent of the attempt.

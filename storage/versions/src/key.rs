@@ -6,6 +6,11 @@ use bytes::Bytes;
 pub use rondo_ring::KeyGroup;
 use rondo_ring::Token;
 
+/// The size of the token with which a row key begins.
+const TOKEN_BYTES: usize = 8;
+/// How many characters of an invalid bucket name its error shows.
+const SHOWN_CHARS_MAX: usize = 64;
+
 /// The checked bucket and key of an object. Clones share one allocation. The [`row`](Key::row) is the key of the
 /// object's row on disk and its name between peers: token (8 bytes, big-endian) ‖ bucket ‖ 0 ‖ key.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -42,8 +47,9 @@ impl Key {
     pub fn new(bucket: &str, key: &str) -> Result<Self, KeyError> {
         check_bucket(bucket)?;
         check_key(key.as_bytes())?;
+
         let token = Token::of(bucket.as_bytes(), key.as_bytes());
-        let mut row = Vec::with_capacity(8 + bucket.len() + 1 + key.len());
+        let mut row = Vec::with_capacity(TOKEN_BYTES + bucket.len() + 1 + key.len());
         row.extend_from_slice(&token.0.to_be_bytes());
         row.extend_from_slice(bucket.as_bytes());
         row.push(0);
@@ -53,16 +59,24 @@ impl Key {
 
     /// Parses a row key. It comes from a disk or a peer, so everything is checked, including the token.
     pub fn from_row(row: Bytes) -> Result<Self, KeyError> {
-        let names = row.get(8..).ok_or(KeyError::Row("shorter than a token"))?;
-        let zero = names.iter().position(|&b| b == 0).ok_or(KeyError::Row("no zero byte after the bucket"))?;
-        let bucket = std::str::from_utf8(&names[..zero]).map_err(|_| KeyError::Row("the bucket is not valid UTF-8"))?;
+        let names = row.get(TOKEN_BYTES..).ok_or(KeyError::Row("shorter than a token"))?;
+        let separator =
+            names.iter().position(|&byte| byte == 0).ok_or(KeyError::Row("no zero byte after the bucket"))?;
+
+        let bucket = &names[..separator];
+        let bucket = std::str::from_utf8(bucket).map_err(|_| KeyError::Row("the bucket is not valid UTF-8"))?;
         check_bucket(bucket)?;
-        check_key(&names[zero + 1..])?;
-        std::str::from_utf8(&names[zero + 1..]).map_err(|_| KeyError::NotUtf8)?;
-        if row[..8] != Token::of(bucket.as_bytes(), &names[zero + 1..]).0.to_be_bytes() {
+
+        let key = &names[separator + 1..];
+        check_key(key)?;
+        std::str::from_utf8(key).map_err(|_| KeyError::NotUtf8)?;
+
+        let token = Token::of(bucket.as_bytes(), key);
+        if row[..TOKEN_BYTES] != token.0.to_be_bytes() {
             return Err(KeyError::Row("the token does not match the bucket and key"));
         }
-        let bucket_len = zero as u8;
+
+        let bucket_len = separator as u8;
         Ok(Self { row, bucket_len })
     }
 
@@ -74,19 +88,19 @@ impl Key {
 
     /// The key of the object's row in the names index: bucket ‖ 0 ‖ key.
     pub fn name(&self) -> Bytes {
-        self.row.slice(8..)
+        self.row.slice(TOKEN_BYTES..)
     }
 
     /// The name of the bucket.
     #[inline]
     pub fn bucket(&self) -> &str {
-        let end = 8 + usize::from(self.bucket_len);
-        std::str::from_utf8(&self.row[8..end]).expect("a checked bucket is ASCII")
+        let end = TOKEN_BYTES + usize::from(self.bucket_len);
+        std::str::from_utf8(&self.row[TOKEN_BYTES..end]).expect("a checked bucket is ASCII")
     }
 
     /// The key inside the bucket.
     pub fn key(&self) -> &str {
-        let start = 8 + usize::from(self.bucket_len) + 1;
+        let start = TOKEN_BYTES + usize::from(self.bucket_len) + 1;
         std::str::from_utf8(&self.row[start..]).expect("a checked key is UTF-8")
     }
 
@@ -98,7 +112,8 @@ impl Key {
     /// The position of the key on the ring.
     #[inline]
     pub fn token(&self) -> Token {
-        Token(u64::from_be_bytes(self.row[..8].try_into().expect("a row key starts with the token's 8 bytes")))
+        let bytes = self.row[..TOKEN_BYTES].try_into().expect("a row key starts with the token's 8 bytes");
+        Token(u64::from_be_bytes(bytes))
     }
 }
 
@@ -110,14 +125,16 @@ impl fmt::Debug for Key {
 
 /// Returns an error if the bucket name is invalid.
 pub fn check_bucket(bucket: &str) -> Result<(), KeyError> {
-    let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
-    let length = (1..=Key::BUCKET_BYTES_MAX).contains(&bucket.len());
+    let has_valid_length = (1..=Key::BUCKET_BYTES_MAX).contains(&bucket.len());
+
+    // The suffix of a grouped bucket is exempt from the rules for characters.
     let stem = bucket.strip_suffix(KeyGroup::SUFFIX).unwrap_or(bucket);
-    if length && stem.bytes().all(allowed) && !matches!(stem, "" | "." | "..") {
-        Ok(())
-    } else {
-        Err(KeyError::Bucket(bucket.chars().take(64).collect()))
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
+
+    if has_valid_length && stem.bytes().all(is_allowed) && !matches!(stem, "" | "." | "..") {
+        return Ok(());
     }
+    Err(KeyError::Bucket(bucket.chars().take(SHOWN_CHARS_MAX).collect()))
 }
 
 fn check_key(key: &[u8]) -> Result<(), KeyError> {

@@ -1,11 +1,28 @@
-//! Versions of an object: dotted version vectors with server-side dots (Preguiça, Baquero, Almeida, Fonte, Gonçalves:
-//! "Dotted Version Vectors", 2010; Almeida et al.: "Scalable and Accurate Causality Tracking", DAIS 2014).
+//! The versions of a key, and the rules by which writes and merges change them.
 //!
-//! This crate does no I/O. It keeps these laws, each covered by a test:
-//! - **V1** `merge` is commutative, associative and idempotent. If writes have replaced each other in a circle, the order of
-//!   merges can decide which of them stays, but replicas still converge.
-//! - **V2** `update` adds exactly one dot. It removes the siblings that its context covers, their duplicates (the same
-//!   request, coordinated twice) and all tombstones, and nothing else.
+//! Each replica stores one [`Object`] for a key. It holds the key's concurrent versions ([`Sibling`]), and a
+//! [`CausalContext`] with all the writes that the replica has seen. Each write has a unique id, its [`Dot`]. If the
+//! context covers a dot and no sibling has it, that version has been replaced. This scheme is known as dotted version
+//! vectors with server-side dots (Preguiça, Baquero, Almeida, Fonte, Gonçalves: "Dotted Version Vectors", 2010; Almeida
+//! et al.: "Scalable and Accurate Causality Tracking", DAIS 2014).
+//!
+//! The crate does no I/O. The store reads a row, calls a function in [`row`], and writes the result.
+//!
+//! # Where to start
+//! - `src/object.rs` has the two basic operations, [`Object::update`] and [`Object::merge`].
+//! - `src/row.rs` has the rules for a client's write, `src/row/merge.rs` for a merge, `src/row/retry.rs` for a
+//!   retry, and `src/row/register.rs` for a linearizable request. They are pure functions.
+//! - `src/receipts.rs` explains how a row remembers the requests that wrote it.
+//! - `src/document/draft.rs` applies an edit to a document.
+//! - `src/intent.rs` is what a transaction leaves in a row. `src/row/register/intents.rs` applies or removes it.
+//! - `src/index/search.rs` turns an index query into ranges, and checks each hit.
+//!
+//! # Invariants
+//! Each is covered by a test. V10 to V16 are about retries, and are listed in [`receipts`] and its submodules.
+//! - **V1** `merge` is commutative, associative and idempotent. If writes have replaced each other in a cycle, the
+//!   order of merges can decide which of them stays, but replicas still converge.
+//! - **V2** `update` adds exactly one dot. It removes the siblings that its context covers, their duplicates (other
+//!   versions stored by the same request) and all tombstones, and nothing else.
 //! - **V3** A value disappears only after a write whose context covers its dot or the dot of a duplicate: no false
 //!   replacement.
 //! - **V4** Two siblings are concurrent. A write replaces every version that its client has seen: no false sibling.
@@ -14,20 +31,11 @@
 //!   sibling has replaced.
 //! - **V7** The version shown by a last-writer-wins bucket depends only on the set of siblings, including tombstones
 //!   and expired versions. It does not depend on the order of merges.
-//! - **V8** Of plain overwrites that race each other, readers get only the latest. It hides no other kind of write,
-//!   and none whose majority was that of another site.
-//! - **V9** A new TTL makes no version. So whatever replaces the version replaces it with any TTL.
-//! - **V17** A conditional restore ranks below a write that races it, in case two replicas have each accepted one of them. In a
-//!   document this decides between the values of a field; an object still wins against any value.
-//!
-//! V10 to V16 are about retries ([`receipts`]). [`row`] has the functions that the store calls for a write and for a merge.
-//!
-//! # Code map
-//! - `src/row.rs` has the rules for a client's write, `src/row/merge.rs` for a merge, `src/row/retry.rs` for a
-//!   retry, and `src/row/register.rs` for a linearizable request. They are pure functions.
-//! - `src/document/draft.rs` applies an edit to a document.
-//! - `src/intent.rs` is what a transaction leaves in a row. `src/row/register/intents.rs` applies or removes it.
-//! - `src/index/search.rs` turns an index query into ranges, and checks each hit.
+//! - **V8** When plain overwrites race each other, readers get only the latest. An overwrite never hides another kind
+//!   of write, nor an overwrite that was acknowledged by a majority of another site.
+//! - **V9** Setting a new TTL creates no new version. So a write that replaces the version does so whatever its TTL is.
+//! - **V17** A conditional restore ranks below a write that races it, in case two replicas have each accepted one of
+//!   them. In a document this decides between the values of a field; a JSON object still wins against any other value.
 
 mod change;
 mod condition;

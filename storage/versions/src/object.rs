@@ -1,6 +1,19 @@
-//! An object: the siblings of a key, and the context of all writes that it has seen.
+//! An object: all that one replica holds of a key.
+//!
+//! An object has the key's concurrent versions (its siblings), and a context with the dots of all the writes that it
+//! has seen. If the context *covers* a dot, meaning that it contains it, and no sibling has that dot, the version has
+//! been replaced. Both basic operations rest on this:
+//!
+//! - [`Object::update`] applies a client's write at the coordinating replica.
+//! - [`Object::merge`] combines the states of two replicas.
+//!
+//! This file also has the contexts that clients get, and the choice of the versions that readers see. The submodules
+//! deal with the versions of retried requests (`duplicates`), with removing what is no longer needed (`cleanup`), and
+//! with envelopes and summaries (`encoding`).
 
+mod cleanup;
 mod duplicates;
+mod encoding;
 mod replacement;
 
 use std::borrow::Cow;
@@ -11,7 +24,7 @@ use rondo_simulation::mutant;
 use smallvec::SmallVec;
 
 use super::document::Document;
-use super::{ActorId, CausalContext, Conflict, Dot, ETag, EnvelopeError, Generation, Metadata, Sibling, envelope};
+use super::{CausalContext, Conflict, Dot, ETag, Generation, Metadata, Sibling};
 
 /// What a replica knows of concurrent versions that a write did not replace. Usually `None`.
 pub type ConcurrentDots = Option<Box<Concurrent>>;
@@ -36,10 +49,10 @@ pub struct Object {
     pub context: CausalContext,
     /// The generation of the bucket in which all of this was written.
     pub generation: Generation,
-    /// Versions with a later duplicate in `siblings`: the same request, coordinated twice. Readers do not get them. They
-    /// stay until a write replaces them. Without them the result of merges would depend on their order (V1).
+    /// Versions whose request was applied twice, and has its other version in `siblings`. Readers do not get them. They
+    /// stay until a write replaces them, or the result of merges would depend on their order (V1).
     duplicates: Vec<Sibling>,
-    /// The entries of a [document](super::document). `siblings` then has one version, which follows from them.
+    /// The entries of a [document](super::document). `siblings` then has one version, which is derived from them.
     pub(crate) document: Option<Box<Document>>,
     /// The encoded [receipts](Self::receipts).
     pub(crate) receipts: Option<Bytes>,
@@ -51,7 +64,8 @@ impl Object {
         Self { generation, ..Self::default() }
     }
 
-    /// Makes an object of checked parts: siblings sorted by dot, without duplicates, covered by the context.
+    /// Makes an object of checked parts: the versions must be sorted by dot, have distinct dots, and be covered by the
+    /// context.
     pub(crate) fn from_parts(
         generation: Generation,
         siblings: SmallVec<Sibling, 1>,
@@ -64,7 +78,8 @@ impl Object {
     }
 
     pub(crate) fn set_only_version(&mut self, version: Option<Sibling>) {
-        (self.siblings, self.duplicates) = (version.into_iter().collect(), Vec::new());
+        self.siblings = version.into_iter().collect();
+        self.duplicates = Vec::new();
     }
 
     /// Applies a client's write (V2). The new version replaces the siblings that `context` covers and their duplicates,
@@ -84,20 +99,28 @@ impl Object {
     pub(crate) fn update_knowing(&mut self, after: u64, context: &CausalContext, written: Sibling) {
         debug_assert!(!self.context.contains(written.dot) && !context.contains(written.dot), "a dot used twice");
         self.rejoin_duplicates();
-        let seen: SmallVec<u64, 1> =
-            self.siblings.iter().filter(|s| s.is_seen_in(context)).map(|s| s.metadata.write_id).collect();
-        let is_replaced = |s: &Sibling| {
-            // Two replicas have carried out one request. Its client has read one attempt, and would get the other as a sibling.
-            let is_duplicate_of_seen = s.metadata.write_id != 0 && seen.contains(&s.metadata.write_id);
-            // A delete that came between the two rounds of an overwrite is the later write.
-            let is_old_tombstone = s.is_tombstone() && !written.is_second_round();
-            is_old_tombstone || is_duplicate_of_seen || s.is_seen_in(context)
-        };
-        self.siblings.retain(|s| !is_replaced(s));
+
+        let seen_versions = self.siblings.iter().filter(|version| version.is_seen_in(context));
+        let seen_ids: SmallVec<u64, 1> = seen_versions.map(|version| version.metadata.write_id).collect();
+        self.siblings.retain(|version| {
+            // Two replicas have applied one request. A client that has read one attempt would get the other as a
+            // sibling.
+            let write_id = version.metadata.write_id;
+            let is_duplicate_of_seen = write_id != 0 && seen_ids.contains(&write_id);
+
+            // An overwrite that has missed a version is written again. A delete that came between its two rounds is the
+            // later write, and stays.
+            let is_old_tombstone = version.is_tombstone() && !written.is_second_round();
+
+            let is_replaced = is_old_tombstone || is_duplicate_of_seen || version.is_seen_in(context);
+            !is_replaced
+        });
+
         self.context.join(context);
         self.context.insert_range(after, written.dot);
-        let place = self.siblings.partition_point(|s| s.dot < written.dot);
-        self.siblings.insert(place, written);
+
+        let index = self.siblings.partition_point(|version| version.dot < written.dot);
+        self.siblings.insert(index, written);
         self.set_duplicates_apart();
         debug_assert!(self.all().all(|s| self.context.contains(s.dot)), "the context covers each version");
     }
@@ -111,8 +134,10 @@ impl Object {
         self.set_duplicates_apart();
     }
 
-    /// Gives a version another TTL (V9), and returns it. `renewal` is a new dot, and `after` the counter above which the object
-    /// has all writes of its instance. Only the context gets the dot, so that it tells this state from the one before.
+    /// Gives a version another TTL, without creating a new version (V9), and returns it.
+    ///
+    /// `renewal` is a new dot, and the object has all writes of that dot's storage instance above the counter `after`.
+    /// Only the context gets the dot, so that the context differs from the one before the renewal.
     pub fn renew(
         &mut self,
         version: Dot,
@@ -143,6 +168,7 @@ impl Object {
         if self.is_document() || other.is_document() {
             return self.merge_document(&other, receipts.unwrap_or_default());
         }
+
         self.merge_siblings(other);
         if let Some(receipts) = &mut receipts {
             self.drop_replaced_duplicates(receipts);
@@ -153,53 +179,82 @@ impl Object {
     fn merge_siblings(&mut self, mut other: Self) {
         self.rejoin_duplicates();
         other.rejoin_duplicates();
+
+        // Remove what the other object has replaced.
         let survivor = self.survivor_of_cycle(&other);
-        self.siblings.retain(|s| !other.has_replaced(s.dot));
-        // Both have the version, but only the other has its renewal. Or this replica has dropped the value after its expiry, by a
-        // clock that may be wrong. Either way, readers would lose a value that is alive.
+        self.siblings.retain(|version| !other.has_replaced(version.dot));
+
+        // Of a version that both have, the other may have the better copy: it has a renewal that is missing here, or
+        // this replica has dropped the value as expired by a clock that may be wrong. Either way, readers would lose a
+        // value that is alive.
         for held in &mut self.siblings {
-            if let Some(later) = other.siblings.iter().find(|s| s.has_more_than(held)) {
-                held.clone_from(later);
+            if let Some(better) = other.siblings.iter().find(|version| version.has_more_than(held)) {
+                held.clone_from(better);
             }
         }
-        let new = std::mem::take(&mut other.siblings).into_iter().filter(|s| !self.context.contains(s.dot));
-        let before = self.siblings.len();
-        self.siblings.extend(new.chain(survivor));
-        if self.siblings.len() > before {
-            self.siblings.sort_unstable_by_key(|s| s.dot);
+
+        // Add what this object has never seen.
+        let other_versions = std::mem::take(&mut other.siblings);
+        let unseen = other_versions.into_iter().filter(|version| !self.context.contains(version.dot));
+        let count_before = self.siblings.len();
+        self.siblings.extend(unseen.chain(survivor));
+        if self.siblings.len() > count_before {
+            self.siblings.sort_unstable_by_key(|version| version.dot);
         }
         debug_assert!(self.siblings.is_sorted_by(|a, b| a.dot < b.dot), "an object has each version once");
+
         self.context.join(&other.context);
         self.set_duplicates_apart();
     }
 
-    /// After a merge with `other`, returns the values here that `other` has not seen, and everything that was replaced
-    /// here. Duplicates of its versions do not count. `None` if a version of `other` is missing here, or if there are no
-    /// such values.
+    /// After the write `other` was merged into this object, returns the values here that the write has not seen. The
+    /// replica reports them to the write's coordinator, which may have to replace them in a second round.
     ///
-    /// A write that covers these values must also cover what they have replaced. Another replica may still hold that.
+    /// The result also covers everything that was replaced here. A write that covers these values must cover what they
+    /// have replaced too, since another replica may still hold that.
+    ///
+    /// `None` if there are no such values, or if a version of `other` is missing here.
     pub fn concurrent_with(&self, other: &Self) -> ConcurrentDots {
         if self.is_document() {
-            let whole = || Concurrent { dots: CausalContext::default(), values: 0, document: Some(self.encode()) };
-            // Only coordinators of release 0.2 need it.
+            // Only coordinators of release 0.2 need a report on a document, and their documents have no lineage.
             let is_needed = !other.has_lineage() && self.dots().any(|dot| !other.context.contains(dot));
-            return is_needed.then(|| Box::new(whole()));
+            if !is_needed {
+                return None;
+            }
+            let document = Some(self.encode());
+            return Some(Box::new(Concurrent { dots: CausalContext::default(), values: 0, document }));
         }
-        if other.siblings.iter().any(|s| !self.holds(s.dot)) {
+
+        if other.siblings.iter().any(|written| !self.holds(written.dot)) {
             return None;
         }
-        let is_duplicate = |s: &Sibling| other.siblings.iter().any(|o| o.is_duplicate_of(s));
+        if !self.all().any(|version| other.has_missed(version)) {
+            return None;
+        }
+
+        let mut dots = self.context.clone();
+        for version in self.all().filter(|version| !other.has_missed(version)) {
+            dots.remove(version.dot);
+        }
+
+        let written_us = other.siblings.iter().map(|written| written.metadata.modified_us).max().unwrap_or(0);
+        let shown = self.shown(written_us, Conflict::Siblings);
+        let values = shown.filter(|version| other.has_missed(version)).count() as u32;
+        Some(Box::new(Concurrent { dots, values, document: None }))
+    }
+
+    /// Whether the write that produced this object has missed a version that its coordinator must hear of.
+    fn has_missed(&self, version: &Sibling) -> bool {
         // A tombstone matters only if it would be the last writer.
-        let matters = |s: &Sibling| !s.is_tombstone() || other.siblings.iter().all(|o| o.rank() < s.rank());
-        let unseen = |s: &&Sibling| matters(s) && !other.context.contains(s.dot) && !is_duplicate(s);
-        if !self.all().any(|s| unseen(&s)) {
-            return None;
+        if version.is_tombstone() && self.siblings.iter().any(|own| own.rank() >= version.rank()) {
+            return false;
         }
-        let mut beside = self.context.clone();
-        self.all().filter(|s| !unseen(s)).for_each(|s| beside.remove(s.dot));
-        let written_us = other.siblings.iter().map(|s| s.metadata.modified_us).max().unwrap_or(0);
-        let values = self.shown(written_us, Conflict::Siblings).filter(unseen).count() as u32;
-        Some(Box::new(Concurrent { dots: beside, values, document: None }))
+        if self.context.contains(version.dot) {
+            return false;
+        }
+
+        // Another attempt of the same request is not a concurrent write.
+        !self.siblings.iter().any(|own| own.is_duplicate_of(version))
     }
 
     /// Adds these versions to the context and removes them from the siblings.
@@ -210,21 +265,37 @@ impl Object {
         self.set_duplicates_apart();
     }
 
-    /// The context for the response to the write `dot`, whose client had seen `seen` (V6), cut to the size of a token. The
-    /// duplicates of the write count as seen.
+    /// The context for the response to the write `dot`, whose client had seen `seen`. It is cut to the size of a token.
+    /// The duplicates of the write count as seen.
     ///
-    /// Beside a sibling that the client has not seen, it has nothing but `seen` and the write. If it covered what that sibling
-    /// has replaced, the client's next write would remove it from replicas that lack the sibling, and readers would get neither.
+    /// If the object has a sibling that the client has not seen, the context has nothing but `seen` and the write (V6).
+    /// If it covered what that sibling has replaced, the client's next write would remove the old version from replicas
+    /// that lack the sibling, and readers there would get neither.
     pub fn answer_context(&self, seen: &CausalContext, dot: Dot) -> CausalContext {
-        if self.all().all(|s| s.dot == dot) {
+        // The usual case: the write is the only version.
+        if self.all().all(|version| version.dot == dot) {
             return self.context.clone().fitted([dot]);
         }
+
         let mut context = seen.clone();
-        self.attempts_of(dot).chain([dot]).for_each(|own| context.insert(own));
-        let unseen: SmallVec<Dot, 2> = self.all().map(|s| s.dot).filter(|dot| !context.contains(*dot)).collect();
-        if unseen.is_empty() || mutant("answers with what others replaced") {
+        for attempt in self.attempts_of(dot) {
+            context.insert(attempt);
+        }
+        context.insert(dot);
+
+        let all_dots = self.all().map(|version| version.dot);
+        let unseen: SmallVec<Dot, 2> = all_dots.filter(|dot| !context.contains(*dot)).collect();
+
+        if mutant("answers with what others replaced") {
             context.join(&self.context);
-            unseen.into_iter().for_each(|dot| context.remove(dot));
+            for unseen_dot in unseen {
+                context.remove(unseen_dot);
+            }
+            return context.fitted([dot]);
+        }
+
+        if unseen.is_empty() {
+            context.join(&self.context);
         } else {
             context.thin_out();
         }
@@ -237,13 +308,19 @@ impl Object {
         self.seen_after(None)
     }
 
-    /// Like [`seen`](Self::seen), for a client that has sent the context `earlier`. It has seen that much even of a document's
-    /// ended lives. If one of them turns out to be renewed, the client's next write must still replace those fields (D1).
+    /// Like [`seen`](Self::seen), for a client that has sent the context `earlier`.
+    ///
+    /// This matters for a document that has expired and was then written again. A reader's context normally leaves out
+    /// the expired fields, but this client has seen those in `earlier`. If another replica turns out to have renewed
+    /// them, the client's next write must still replace them (D1).
     pub fn seen_after(&self, earlier: Option<&CausalContext>) -> Cow<'_, CausalContext> {
         if let Some(mut context) = self.context_of_last_life() {
-            earlier.into_iter().for_each(|earlier| context.join(&self.context.shared_with(earlier)));
+            if let Some(earlier) = earlier {
+                context.join(&self.context.shared_with(earlier));
+            }
             return Cow::Owned(context.fitted(self.all_dots()));
         }
+
         if self.context.fits() {
             return Cow::Borrowed(&self.context);
         }
@@ -260,15 +337,15 @@ impl Object {
     /// is chosen before tombstones and expired versions are filtered out. A deleted or expired value therefore does not
     /// reveal an older one.
     pub fn shown(&self, now_us: u64, conflict: Conflict) -> impl Iterator<Item = &Sibling> {
-        let last = match conflict {
+        let last_writer = match conflict {
             Conflict::Siblings | Conflict::Merge => None,
-            Conflict::Lww => self.siblings.iter().max_by_key(|s| s.timestamp()).map(|s| s.dot),
+            Conflict::Lww => self.siblings.iter().max_by_key(|version| version.timestamp()).map(|version| version.dot),
         };
-        let has_won = move |s: &&Sibling| match last {
-            Some(last) => s.dot == last,
-            None => !self.siblings.iter().any(|other| other.hides(s)),
-        };
-        self.live(now_us).filter(has_won)
+
+        self.live(now_us).filter(move |version| match last_writer {
+            Some(winner) => version.dot == winner,
+            None => !self.siblings.iter().any(|other| other.hides(version)),
+        })
     }
 
     /// The ETag of the [shown](Self::shown) versions, or `None` if there are none.
@@ -278,18 +355,23 @@ impl Object {
 
     /// The latest version with this write id, including duplicates that readers do not get.
     pub fn written_as(&self, write_id: u64) -> Option<&Sibling> {
-        self.all().filter(|s| write_id != 0 && s.metadata.write_id == write_id).max_by_key(|s| s.rank())
+        if write_id == 0 {
+            return None;
+        }
+        self.all().filter(|version| version.metadata.write_id == write_id).max_by_key(|version| version.rank())
     }
 
-    /// Returns true if a request with the same client-chosen id wrote something else here.
+    /// Returns true if a request with the same `Idempotency-Key` wrote different content here.
     pub(crate) fn reuses_write_id(&self, write_id: u64) -> bool {
-        self.all().any(|s| s.metadata.write_id != write_id && Metadata::is_same_request(s.metadata.write_id, write_id))
+        let mut stored_ids = self.all().map(|version| version.metadata.write_id);
+        stored_ids.any(|stored_id| stored_id != write_id && Metadata::is_same_request(stored_id, write_id))
     }
 
     /// The dots of the siblings, including tombstones, or those of a document's entries.
     pub fn dots(&self) -> impl Iterator<Item = Dot> + '_ {
-        let siblings = self.siblings.iter().filter(|_| !self.is_document()).map(|s| s.dot);
-        siblings.chain(self.document.iter().flat_map(|document| document.dots()))
+        let plain_versions: &[Sibling] = if self.is_document() { &[] } else { &self.siblings };
+        let entry_dots = self.document.iter().flat_map(|document| document.dots());
+        plain_versions.iter().map(|version| version.dot).chain(entry_dots)
     }
 
     /// Returns true if merging `other` would change nothing.
@@ -297,8 +379,8 @@ impl Object {
         self.dominates_if(other, || self.has_receipts_of(other))
     }
 
-    /// Like [`dominates`](Self::dominates), for a row whose receipts this object is known to include. The proof would decode the
-    /// receipts of both, which is most of the work of a merge.
+    /// Like [`dominates`](Self::dominates), for a row whose receipts this object is known to include. It skips
+    /// comparing them, which would decode the receipts of both and is most of the work of a merge.
     pub(crate) fn dominates_its_base(&self, base: &Self) -> bool {
         self.dominates_if(base, || {
             debug_assert!(self.has_receipts_of(base), "a write names its base only if it includes its receipts");
@@ -314,11 +396,14 @@ impl Object {
         if !self.context.covers(&other.context) || !has_receipts() {
             return false;
         }
+
         if self.is_document() || other.is_document() {
             return !self.has_replaced_entries(&other.context, other);
         }
-        let has_more = |s: &Sibling| other.all().any(|there| there.has_more_than(s));
-        !self.all().any(|s| other.has_replaced(s.dot) || has_more(s))
+
+        // The other object has no new writes, but it may still have replaced a version, or have a better copy of one.
+        let has_better_copy = |version: &Sibling| other.all().any(|copy| copy.has_more_than(version));
+        !self.all().any(|version| other.has_replaced(version.dot) || has_better_copy(version))
     }
 
     /// Whether any version has a value, expired or not.
@@ -336,124 +421,9 @@ impl Object {
         self.all().filter_map(|s| s.value.as_ref())
     }
 
-    /// Whether every version is deleted, or had expired at this time (µs since 1970) and has dropped its value. A
-    /// document keeps its fields until the replicas agree on that. A register with an intent is not dead.
-    pub fn is_dead(&self, expired_us: u64) -> bool {
-        if self.is_document() {
-            return self.live(expired_us).next().is_none();
-        }
-        !self.is_in_use() && self.all().all(|s| s.metadata.expires_us <= expired_us)
-    }
-
     /// The times at which values of this object expire or have expired, in µs since 1970.
     pub fn expiries_us(&self) -> impl Iterator<Item = u64> + '_ {
         self.all().filter(|s| s.value.is_some() && s.metadata.expires_us != 0).map(|s| s.metadata.expires_us)
-    }
-
-    /// Drops the values that had expired at this time (µs since 1970). Their versions stay, and hide what they
-    /// replaced. Returns whether there were any. A document stays whole: another replica may have given it a longer life.
-    pub fn drop_expired(&mut self, until_us: u64) -> bool {
-        if self.is_document() {
-            return false;
-        }
-        let all = self.siblings.iter_mut().chain(&mut self.duplicates);
-        let expired = all.filter(|s| s.value.is_some() && !s.is_live(until_us));
-        expired.map(Sibling::drop_value).count() > 0
-    }
-
-    /// Removes the versions that `known` covers, unless `held` has them. Returns whether there were any.
-    ///
-    /// `held` is what a replica of the key has, and `known` covers writes that this replica has seen. So it has seen these
-    /// versions, and what replaced them.
-    pub fn drop_replaced(&mut self, known: &CausalContext, held: &Self) -> bool {
-        if self.is_document() {
-            return self.drop_replaced_entries(known, held);
-        }
-        let is_replaced = |s: &Sibling| known.contains(s.dot) && !held.holds(s.dot);
-        if !self.all().any(is_replaced) {
-            return false;
-        }
-        self.rejoin_duplicates();
-        self.siblings.retain(|s| !is_replaced(s));
-        self.set_duplicates_apart();
-        true
-    }
-
-    /// Adds to the context the versions of `here` that `known` covers and that this object does not have. The object comes
-    /// from a replica that has seen all that `known` covers, so they were replaced. Returns whether there were any.
-    pub fn cover_replaced(&mut self, here: &Self, known: &CausalContext) -> bool {
-        self.merge(Self::empty(here.generation));
-        if self.generation > here.generation {
-            return false;
-        }
-        let is_replaced = |dot: &Dot| known.contains(*dot) && !self.context.contains(*dot);
-        let replaced: SmallVec<Dot, 1> = here.all_dots().filter(is_replaced).collect();
-        replaced.iter().for_each(|dot| self.context.insert(*dot));
-        !replaced.is_empty()
-    }
-
-    /// Removes the sorted storage instances `gone` from the context, as far as `known` covers their writes. An instance
-    /// that has a version in this object or in `other` stays: the two are about to be merged, and the context says which
-    /// versions were replaced. Returns whether there were any.
-    pub fn forget_actors(&mut self, gone: &[ActorId], known: &CausalContext, other: &Self) -> bool {
-        let mut context = std::mem::take(&mut self.context);
-        let is_gone = |actor: ActorId| {
-            gone.binary_search(&actor).is_ok() && !self.all_dots().chain(other.all_dots()).any(|dot| dot.actor == actor)
-        };
-        let has_changed = context.forget(is_gone, known);
-        self.context = context;
-        has_changed
-    }
-
-    /// Encodes the object into its canonical envelope (V5), in one buffer of exactly the right size.
-    pub fn encode(&self) -> Bytes {
-        if let Some(document) = &self.document {
-            return envelope::encode_document(self, document);
-        }
-        let mut siblings: SmallVec<&Sibling, 4> = self.all().collect();
-        siblings.sort_unstable_by_key(|s| s.dot);
-        envelope::encode(self, &siblings)
-    }
-
-    /// Decodes an envelope and checks its version and checksum. Values are slices of `envelope`. An object with one
-    /// sibling, at most three context ranges and no user metadata needs no allocation, except that `Bytes` allocates
-    /// its reference count at the first clone or slice of a buffer with a single replica.
-    pub fn decode(envelope: &Bytes) -> Result<Self, EnvelopeError> {
-        envelope::decode(envelope)
-    }
-
-    /// Like [`decode`](Self::decode), without verifying the checksum. Only for an envelope that this process already
-    /// encoded or decoded. A value about to be replaced is usually not in the CPU caches, and a checksum would read all
-    /// of it.
-    pub fn decode_verified(envelope: &Bytes) -> Result<Self, EnvelopeError> {
-        envelope::decode_verified(envelope)
-    }
-
-    /// The digest of an encoded object. Equal states have equal digests; different states collide with a probability of
-    /// 2⁻⁶⁴. It is the envelope's own checksum, read but not verified, so it takes a few ns. `None` if the bytes are
-    /// too short for an envelope.
-    pub fn digest(envelope: &[u8]) -> Option<u64> {
-        envelope::checksum_of(envelope)
-    }
-
-    /// Returns a summary of the object: each value is replaced by its length (see [`Sibling::summarized_bytes`]), and
-    /// metadata that only readers of the value need is removed. Listings use it. The summary of a merge equals the
-    /// merge of the summaries.
-    #[must_use]
-    pub fn summary(self) -> Self {
-        self.summary_with(|_| Vec::new())
-    }
-
-    /// A [summary](Self::summary) in which a note on each plain value follows its length.
-    pub fn summary_with(mut self, note: impl Fn(&[u8]) -> Vec<u8>) -> Self {
-        if self.is_document() {
-            self.summarize_document();
-            return self;
-        }
-        self.rejoin_duplicates();
-        self.siblings.iter_mut().for_each(|version| version.summarize(&note));
-        self.set_duplicates_apart();
-        self
     }
 
     /// Siblings and duplicates, in no particular order.

@@ -1,15 +1,19 @@
 //! Versions in linearizable buckets. Each key is a register: an object with exactly one version.
 //!
-//! The leader of a round writes all versions of that round. The dot of a version is [`ActorId::REGISTER`] with the round
-//! in the high half of its counter and a sequence number in the low half. Its context covers every lower counter, so a
-//! merge of two registers keeps the greater version. No other code has to know about rounds.
+//! A *round* is the term of one leader, which writes all versions of that round. The dot of a version is
+//! [`ActorId::REGISTER`] with the round in the high half of its counter and a sequence number in the low half. Its
+//! context covers every lower counter, so an ordinary merge of two registers keeps the greater version. The code for
+//! repair, moves and backups therefore does not have to know about rounds.
+//!
+//! A leader may have to write the present value again under a new dot. Clients must not notice, so they know a version
+//! by its first dot, its [name](Sibling::name). The rules for a client's request are in `row/register.rs`.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{ActorId, CausalContext, Dot, Object, Sibling};
 
-/// The number of a leader's time in office. No two leaders of the same keys have the same round.
+/// The number of a leader's term. No two leaders of the same keys have the same round.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Round(pub u32);
 
@@ -25,8 +29,8 @@ impl Round {
     }
 }
 
-/// In a client's context: the register had no value. After its row is reaped, nothing else tells the context of a delete from that
-/// of the deleted value.
+/// A marker in a client's context, which says that the register had no value when the client read it. Once the row is
+/// reaped, nothing else distinguishes a client that has seen the delete from one that has seen only the deleted value.
 pub const NO_VALUE: Dot = Dot { actor: ActorId(u64::MAX), counter: 1 };
 
 /// The sums that an addition may have. Both ends are included.
@@ -48,7 +52,8 @@ impl Bounds {
     }
 }
 
-/// A write that a register remembers, so that a retry of the request gets the first outcome.
+/// A write that is listed in a register's version. The last one gives the version its [name](Sibling::name). Before
+/// cluster version 8 the list also did the job of receipts, so that a retry got the first outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PastWrite {
     /// The id of the request. Never 0. If the client chose it, it has the form of
@@ -75,14 +80,16 @@ impl PastWrite {
     /// Adds a write, and forgets those that need not be remembered any more.
     pub(crate) fn remember(earlier: &[Self], write: Self) -> Vec<Self> {
         let is_recent = |past: &Self| past.at_ms.saturating_add(Self::RECENT_MS) >= write.at_ms;
-        let recent = earlier.iter().rev().take_while(|past| is_recent(past)).count();
-        let kept = recent.clamp(Self::KEPT - 1, Self::MAX - 1).min(earlier.len());
+        let recent_count = earlier.iter().rev().take_while(|past| is_recent(past)).count();
+
+        // Both limits include the new write.
+        let kept = recent_count.clamp(Self::KEPT - 1, Self::MAX - 1).min(earlier.len());
         let mut writes = earlier[earlier.len() - kept..].to_vec();
         writes.push(write);
         writes
     }
 
-    /// Whether a write with a counter above this one may be forgotten by now.
+    /// Whether the list may have forgotten a write with a higher counter than `after`.
     pub(crate) fn may_be_forgotten(remembered: &[Self], after: u64) -> bool {
         remembered.len() >= Self::KEPT && remembered[0].counter > after
     }
@@ -92,11 +99,14 @@ impl Sibling {
     /// The dot by which clients know the version. A leader may have to write the version of an earlier leader again, under
     /// a new dot. Clients must not notice, so the first dot remains its name.
     pub fn name(&self) -> Dot {
-        self.metadata.past_writes.last().map_or(self.dot, |last| Dot { actor: self.dot.actor, counter: last.counter })
+        match self.metadata.past_writes.last() {
+            Some(own_write) => Dot { actor: self.dot.actor, counter: own_write.counter },
+            None => self.dot,
+        }
     }
 }
 
-/// What tells one state of a register from another for its clients. A version that is written again keeps it.
+/// What clients can observe of a register's state. It stays the same when a leader writes a version again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Appearance {
     /// `None` if no client has written the register.
@@ -105,7 +115,8 @@ pub struct Appearance {
 }
 
 impl Sibling {
-    /// A refusal can leave a version that no client wrote, to shut out an earlier attempt.
+    /// Whether no client has written this version. A leader that refuses a request on an empty register can write such
+    /// a version, so that an earlier attempt of the request cannot take effect later.
     fn is_unwritten(&self) -> bool {
         self.value.is_none() && self.metadata.past_writes.is_empty()
     }
@@ -114,11 +125,12 @@ impl Sibling {
 impl Object {
     /// How the register appears to clients. A watch reports only changes of that.
     pub fn appearance(&self) -> Appearance {
-        let written = self.register().filter(|version| !version.is_unwritten());
-        written.map_or_else(Appearance::default, |version| Appearance {
-            name: Some(version.name()),
-            expires_us: version.metadata.expires_us,
-        })
+        match self.register() {
+            Some(version) if !version.is_unwritten() => {
+                Appearance { name: Some(version.name()), expires_us: version.metadata.expires_us }
+            }
+            _ => Appearance::default(),
+        }
     }
 
     /// Whether this is a register that only refused or undecided requests have touched.
@@ -131,8 +143,7 @@ impl Object {
         self.siblings.iter().find(|sibling| sibling.dot.actor == ActorId::REGISTER)
     }
 
-    /// The object as the register that it is. Versions that were written while the bucket was not linearizable do not
-    /// count.
+    /// Drops any versions that were written while the bucket was not linearizable, and keeps only the register's.
     #[must_use]
     pub fn into_register(mut self) -> Self {
         if self.siblings.iter().any(|sibling| sibling.dot.actor != ActorId::REGISTER) {
@@ -141,13 +152,21 @@ impl Object {
         self
     }
 
-    /// Whether the register is as a client with this context has seen it. A context above the version is from before a restore.
+    /// Whether the register is unchanged since a client got the context `seen`.
     pub(crate) fn is_register_as_seen(&self, seen: &CausalContext) -> bool {
-        let highest = seen.highest(ActorId::REGISTER);
+        let highest_seen = seen.highest(ActorId::REGISTER);
         let version = self.register();
+
+        // The client has seen the present version. A context that reaches beyond it is from before a restore, and does
+        // not count.
+        if version.is_some_and(|version| seen.contains(version.name()) && highest_seen <= version.dot.counter) {
+            return true;
+        }
+
+        // The register was never written, or was reaped. That matches a client that has seen no value.
         let is_unwritten = version.is_none_or(Sibling::is_unwritten);
-        version.is_some_and(|version| seen.contains(version.name()) && highest <= version.dot.counter)
-            || is_unwritten && (highest == 0 || seen.contains(NO_VALUE))
+        let has_seen_no_value = highest_seen == 0 || seen.contains(NO_VALUE);
+        is_unwritten && has_seen_no_value
     }
 
     /// The number that the register holds as decimal text. A register without a value holds 0. `None` if it holds anything

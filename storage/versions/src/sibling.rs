@@ -1,4 +1,13 @@
-//! One version of an object, and its metadata.
+//! One version of an object, its metadata, and the rules that rank two versions against each other.
+//!
+//! Three kinds of write are special here:
+//!
+//! - A *plain overwrite* is a PUT without a context or a condition, sent to a majority. If two of them race, both are
+//!   stored, but the later one [hides](Sibling::hides) the other from readers.
+//! - An overwrite whose coordinator has missed a version is written again under a later dot, to replace that version.
+//!   This is its *second round*. It remembers its first dot, because a client may have read it in between.
+//! - A *conditional restore* writes a key from a backup only if the key has no value. It yields to any write that races
+//!   it.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -30,12 +39,14 @@ pub struct Metadata {
     pub modified_us: u64,
     /// The time when the version expires, the same on every replica. 0 means never.
     pub expires_us: u64,
-    /// The id of the client's request if it was forwarded or may be repeated, so that a request coordinated twice
-    /// leaves one sibling. 0 means no id. If the client chose the id, the first bit is set, the last
-    /// [`CONTENT_BITS`](Self::CONTENT_BITS) identify the content of the write, and the others the request.
+    /// The id of the client's request if it was forwarded or may be retried, so that a request that is applied twice
+    /// leaves one sibling. 0 means no id.
+    ///
+    /// If the id comes from an `Idempotency-Key`, its first bit is set, its last [`CONTENT_BITS`](Self::CONTENT_BITS)
+    /// are a hash of the content, and the bits between are a hash of that key.
     pub write_id: u64,
-    /// The last writes of a register, the one that wrote this version last ([`register`](super::register)). Empty in
-    /// eventual buckets. From cluster version 8 on it has only that one, and the row's receipts have the others.
+    /// The latest writes of a [register](super::register), ending with the one that wrote this version. From cluster
+    /// version 8 on, it has only that write, and the row's receipts have the others. Empty in eventual buckets.
     pub past_writes: Vec<PastWrite>,
     /// True for a plain overwrite: a PUT without a context or a condition that a majority has to take (V8).
     pub is_overwrite: bool,
@@ -44,7 +55,8 @@ pub struct Metadata {
     pub is_restored: bool,
     /// The [mark](Self::mark_of) of a site, if the majority of an overwrite is only that of its site.
     pub site: Option<NonZeroU32>,
-    /// Rises with each new TTL of the version. 0 if it has its first (V9). Before cluster version 8 it is a time.
+    /// Rises with each new TTL of the version, so that a merge keeps the latest TTL (V9). 0 if the version was never
+    /// renewed. Despite its name it is a count; only before cluster version 8 is it a time.
     pub renewed_us: u64,
     /// For an overwrite that was written again in its second round: the counter of its first dot. Otherwise 0.
     pub first_counter: u64,
@@ -57,7 +69,7 @@ impl Metadata {
     /// values. The others must tell billions of requests apart.
     pub const CONTENT_BITS: u32 = 16;
 
-    /// What a version stores of the name of a region or a zone.
+    /// The hash of a region's or a zone's name that a version stores in [`site`](Self::site).
     pub fn mark_of(site: &str) -> NonZeroU32 {
         NonZeroU32::new(xxh3_64(site.as_bytes()) as u32).unwrap_or(NonZeroU32::MIN)
     }
@@ -113,57 +125,94 @@ impl Sibling {
 
     /// The length of the value in a [summary](super::Object::summary). 0 for a tombstone.
     pub fn summarized_bytes(&self) -> u64 {
-        self.value.as_ref().and_then(|value| value.first_chunk().copied()).map_or(0, u32::from_le_bytes).into()
+        match self.value.as_ref().and_then(|value| value.first_chunk()) {
+            Some(length) => u32::from_le_bytes(*length).into(),
+            None => 0,
+        }
     }
 
-    /// What follows that length.
+    /// The note that follows the length in a [summary](super::Object::summary_with). Empty if there is none.
     pub fn summarized_note(&self) -> &[u8] {
         self.value.as_ref().and_then(|value| value.get(size_of::<u32>()..)).unwrap_or_default()
     }
 
+    /// Replaces the value with its length, followed by `note(value)`.
     pub(crate) fn summarize(&mut self, note: impl Fn(&[u8]) -> Vec<u8>) {
-        // The length fits in 32 bits, since the engine does not take values of 4 GiB.
-        let summary = self.value.as_ref().map(|value| [&(value.len() as u32).to_le_bytes()[..], &note(value)].concat());
+        let summary = self.value.as_ref().map(|value| {
+            // The length fits in 32 bits, since the engine does not take values of 4 GiB.
+            let length = (value.len() as u32).to_le_bytes();
+            [&length[..], &note(value)].concat()
+        });
+
         self.drop_value();
         self.value = summary.map(Bytes::from);
         self.metadata.intent = self.metadata.intent.as_ref().map(|intent| Arc::new(intent.summary()));
     }
 
-    /// Whether this is the same version, with a later TTL, or else with the value that the other one has dropped.
+    /// Whether this is a better copy of the same version: it has a later renewal, or else it still has the value that
+    /// the other copy has dropped as expired.
     pub(crate) fn has_more_than(&self, other: &Self) -> bool {
-        // Of two renewals that race each other, the longer TTL counts. None at all is the longest.
-        let end_us = |it: &Self| if it.metadata.expires_us == 0 { u64::MAX } else { it.metadata.expires_us };
-        let state = |it: &Self| (it.metadata.renewed_us, end_us(it), it.value.is_some());
-        self.dot == other.dot && state(self) > state(other) && !mutant("merges no TTLs")
+        if mutant("merges no TTLs") {
+            return false;
+        }
+
+        // Of two renewals that race each other, the longer TTL wins. No TTL at all is the longest.
+        let end_us = |copy: &Self| if copy.metadata.expires_us == 0 { u64::MAX } else { copy.metadata.expires_us };
+        let precedence = |copy: &Self| (copy.metadata.renewed_us, end_us(copy), copy.value.is_some());
+        self.dot == other.dot && precedence(self) > precedence(other)
     }
 
-    /// Whether both have raced each other, and readers do not get the other one (V8, V17).
+    /// Whether this version has won a race against `other`, so that readers do not get `other` (V8, V17).
     pub fn hides(&self, other: &Self) -> bool {
-        let (own, theirs) = (&self.metadata, &other.metadata);
+        let own = &self.metadata;
+        let theirs = &other.metadata;
+
         let are_close = own.modified_us.abs_diff(theirs.modified_us) <= RACE_US_MAX;
-        if theirs.is_restored {
-            return are_close && (own.is_overwrite || self.is_tombstone());
+        if !are_close {
+            return false;
         }
+
+        // A restored version yields to an overwrite or a delete, whichever came first.
+        if theirs.is_restored {
+            return own.is_overwrite || self.is_tombstone();
+        }
+
         // A client that writes with a context, or without a majority, expects to get its value back as a sibling.
-        let are_overwrites = own.is_overwrite && (theirs.is_overwrite || mutant("hides any write"));
+        let mut may_be_hidden = theirs.is_overwrite;
+        if mutant("hides any write") {
+            may_be_hidden = true;
+        }
+        if !own.is_overwrite || !may_be_hidden {
+            return false;
+        }
+
         // The majorities of two sites share no replica, so neither write could learn of the other.
-        let have_raced = are_close && own.site == theirs.site;
-        are_overwrites && have_raced && self.rank() > other.rank()
+        if own.site != theirs.site {
+            return false;
+        }
+
+        self.rank() > other.rank()
     }
 
     /// Removes the value, and the metadata that only its readers need.
     pub(crate) fn drop_value(&mut self) {
-        let Metadata { content_type, content_encoding, user, .. } = &mut self.metadata;
-        (self.value, *content_type, *content_encoding, *user) = Default::default();
+        self.value = None;
+        self.metadata.content_type = Bytes::new();
+        self.metadata.content_encoding = Bytes::new();
+        self.metadata.user = SmallVec::new();
     }
 
-    /// Whether a client with this context has seen the version, under either of its dots.
+    /// Whether a client with this context has seen the version, in its first round or in its second.
     pub(crate) fn is_seen_in(&self, context: &CausalContext) -> bool {
-        let first = Dot { counter: self.metadata.first_counter, ..self.dot };
-        context.contains(self.dot) || self.is_second_round() && context.contains(first)
+        if context.contains(self.dot) {
+            return true;
+        }
+
+        let first_dot = Dot { counter: self.metadata.first_counter, ..self.dot };
+        self.is_second_round() && context.contains(first_dot)
     }
 
-    /// Returns true if both are the same client request, coordinated twice.
+    /// Returns true if both versions were written by the same request.
     pub(crate) fn is_duplicate_of(&self, other: &Self) -> bool {
         self.metadata.write_id != 0 && self.metadata.write_id == other.metadata.write_id
     }

@@ -1,5 +1,8 @@
-//! How large a row may become. A merge cannot refuse versions that were acknowledged elsewhere. So clients may write far
-//! less than a row can hold, and least of all on a node that does not know what the other replicas have.
+//! Limits on the size of a row's siblings.
+//!
+//! A merge cannot refuse versions that were acknowledged elsewhere, so the merge of all replicas must still fit into a
+//! row. Clients may therefore write far less than a row can hold, and least of all on a node that does not know what
+//! the other replicas have. `row/value.rs` enforces these limits on each write.
 
 use rondo_storage_engine::VALUE_BYTES_MAX;
 
@@ -16,11 +19,14 @@ pub fn counted_siblings_bytes(envelope: &[u8]) -> Option<usize> {
     is_counted.then_some(envelope.len())
 }
 
-/// The size of a key's values up to which clients can add siblings, in a bucket with this limit on their number. A restore
-/// sets the highest limit, because it must also write what has met in merges. A node with little memory has
-/// [a lower limit](crate::row::Node::siblings_bytes_max).
+/// The size of a key's values up to which clients can add siblings, in a bucket that allows `siblings_max` siblings.
+///
+/// A restore raises `siblings_max` to its maximum and gets a higher size limit too, because it must also write the
+/// large rows that merges have produced. A node with little memory has [a lower
+/// limit](crate::row::Node::siblings_bytes_max).
 pub fn siblings_bytes_max(siblings_max: u16) -> usize {
     const SIBLINGS_MAX: u16 = 1_000;
     const METADATA_BYTES: usize = 1 << 20;
+
     if siblings_max < SIBLINGS_MAX { LARGE_ROW_BYTES - METADATA_BYTES } else { VALUE_BYTES_MAX - LARGE_ROW_BYTES }
 }

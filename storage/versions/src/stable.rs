@@ -1,4 +1,10 @@
-//! What every replica of a partition has seen, which lets rows and the names of writers go (docs/internals/deletes.md).
+//! The stable context of a partition: the writes that all its replicas have seen (`docs/internals/deletes.md`).
+//!
+//! It lets a replica forget two things:
+//!
+//! - **The rows of deleted keys.** If an old hint later brings a deleted value, the stable context covers its dot while
+//!   the replica does not have it. So the replica knows that the value was replaced, even without a tombstone.
+//! - **Storage instances that no longer write**, which would otherwise stay in the context of each object for ever.
 
 use rondo_simulation::mutant;
 use serde::{Deserialize, Serialize};
@@ -8,7 +14,7 @@ use crate::{ActorId, CausalContext, Object};
 /// What all replicas of a partition have seen.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StableContext {
-    /// The writes that every replica has seen, or that were replaced before.
+    /// The writes that every replica has seen, or has seen replaced.
     #[serde(with = "context_bytes")]
     pub seen: CausalContext,
     /// The time of the slowest clock among the members, in µs since 1970. What had expired then is dead everywhere.
@@ -32,24 +38,32 @@ impl StableContext {
         context.settle(&self.seen);
     }
 
-    /// Removes from an object that arrives what this replica has seen and `held` does not have: it was replaced. Returns
-    /// whether the object has changed.
+    /// Removes the versions of an incoming object that this replica has seen, but that its row `held` no longer has.
+    /// They were replaced. Also [forgets actors](Self::forget_actors). Returns whether the object has changed.
     pub(crate) fn drop_replaced(&self, incoming: &mut Object, held: &Object) -> bool {
-        let is_late = incoming.drop_replaced(&self.seen, held);
-        self.forget_actors(incoming, held) | is_late
+        let has_dropped_versions = incoming.drop_replaced(&self.seen, held);
+        let has_forgotten_actors = self.forget_actors(incoming, held);
+        has_dropped_versions || has_forgotten_actors
     }
 
-    /// Removes instances that write no more from the context of an object that is about to be merged with `other`. Returns
-    /// whether there were any. Every replica must have seen all that the object has: one that lacks a write may still hold
-    /// what that write has replaced.
+    /// Removes the storage instances that no longer write from the context of an object that is about to be merged with
+    /// `other`. Returns whether there were any.
     pub(crate) fn forget_actors(&self, object: &mut Object, other: &Object) -> bool {
-        !self.gone.is_empty()
-            && self.seen.covers(&object.context)
-            && object.forget_actors(&self.gone, &self.seen, other)
+        if self.gone.is_empty() {
+            return false;
+        }
+
+        // Every replica must have seen all that the object has. A replica that lacks a write may still hold what that
+        // write has replaced.
+        if !self.seen.covers(&object.context) {
+            return false;
+        }
+
+        object.forget_actors(&self.gone, &self.seen, other)
     }
 
     /// Whether the row of this object can go: all of its versions are deleted or have expired, and every replica has seen
-    /// all that the object has.
+    /// all the object's writes and receipts.
     pub fn can_reap(&self, object: &Object) -> bool {
         object.is_dead(self.expired_us)
             && self.seen.covers(&object.context)
@@ -59,11 +73,19 @@ impl StableContext {
     /// Shrinks a document that [could be reaped](Self::can_reap) to a tombstone, for a row that has to stay. Returns whether it
     /// has changed. The loss of its fields spreads like any removal, so no replica may have a renewal that this one lacks (D4).
     pub fn shrink(&self, object: &mut Object) -> bool {
-        let is_certain = self.can_reap(object) || mutant("shrinks before the agreement") && object.is_dead(u64::MAX);
-        is_certain && object.shrink_document()
+        if mutant("shrinks before the agreement") {
+            let looks_dead = self.can_reap(object) || object.is_dead(u64::MAX);
+            return looks_dead && object.shrink_document();
+        }
+
+        if !self.can_reap(object) {
+            return false;
+        }
+        object.shrink_document()
     }
 }
 
+/// Lets serde store a context in its canonical encoding.
 mod context_bytes {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};

@@ -1,4 +1,4 @@
-//! TTLs of values.
+//! The TTL that a client asks for, and its conversion into the expiry time that is stored with a value.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -53,8 +53,11 @@ impl Ttl {
 
     /// Creates a TTL from a number of seconds.
     pub fn new(seconds: u64) -> Result<Self, TtlError> {
-        let seconds = u32::try_from(seconds).ok().filter(|seconds| *seconds <= Self::SECONDS_MAX);
-        seconds.and_then(NonZeroU32::new).map(Self).ok_or(TtlError)
+        let seconds = u32::try_from(seconds).map_err(|_| TtlError)?;
+        if seconds > Self::SECONDS_MAX {
+            return Err(TtlError);
+        }
+        NonZeroU32::new(seconds).map(Self).ok_or(TtlError)
     }
 
     /// The TTL in seconds.
@@ -68,13 +71,16 @@ impl Ttl {
     }
 }
 
-/// Parses a duration of whole seconds, or their number.
+/// Parses a duration such as `15m`, or a plain number of seconds. Fractions of a second are refused.
 impl FromStr for Ttl {
     type Err = TtlError;
 
     fn from_str(text: &str) -> Result<Self, TtlError> {
-        let expiration = rondo_text::duration_in(text, Duration::from_secs(1));
-        Self::new(expiration.filter(|expiration| expiration.subsec_nanos() == 0).ok_or(TtlError)?.as_secs())
+        let duration = rondo_text::duration_in(text, Duration::from_secs(1)).ok_or(TtlError)?;
+        if duration.subsec_nanos() != 0 {
+            return Err(TtlError);
+        }
+        Self::new(duration.as_secs())
     }
 }
 

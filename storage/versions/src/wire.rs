@@ -1,5 +1,7 @@
-//! The encoding of numbers and contexts. Each value has exactly one encoding, so that equal states have equal bytes
-//! (V5). The reader rejects every other encoding.
+//! The building blocks of this crate's binary formats: numbers, byte strings and contexts.
+//!
+//! Encoders write to a [`Sink`], and decoders read from a [`Reader`]. Each value has exactly one encoding, so that
+//! equal states have equal bytes and replicas can compare digests (V5). The reader rejects every other encoding.
 
 use bytes::Bytes;
 
@@ -7,6 +9,11 @@ use super::context::Range;
 use super::{ActorId, CausalContext, EnvelopeError};
 
 type Result<T> = std::result::Result<T, EnvelopeError>;
+
+/// The smallest range in a context: a gap and a length.
+const RANGE_BYTES_MIN: usize = 1 + 1;
+/// The smallest actor in a context: its id, the number of its ranges, and one range.
+const ACTOR_BYTES_MIN: usize = 8 + 1 + RANGE_BYTES_MIN;
 
 /// A destination for encoded bytes. `Vec<u8>` stores them and `Length` counts them, so that the same code computes the
 /// size of a buffer and fills it.
@@ -58,6 +65,7 @@ impl Sink for Length {
     }
 
     fn put_varint(&mut self, number: u64) {
+        // Each byte holds seven bits. `| 1` makes 0 take one byte too.
         self.0 += (number | 1).ilog2() as usize / 7 + 1;
     }
 }
@@ -99,6 +107,7 @@ impl<'a> Reader<'a> {
 
     fn long_varint(&mut self) -> Result<u64> {
         const BYTES_MAX: usize = 10;
+
         let mut number = 0;
         for (index, &byte) in self.rest.iter().take(BYTES_MAX).enumerate() {
             number |= u64::from(byte & 0x7f) << (7 * index);
@@ -107,11 +116,15 @@ impl<'a> Reader<'a> {
                 return match byte {
                     // A last byte of zero would be a second encoding of a shorter number.
                     0 if index > 0 => Err(EnvelopeError::Content("an over-long number")),
+                    // Nine bytes hold 63 bits, so the tenth may only have one.
                     2.. if index + 1 == BYTES_MAX => Err(EnvelopeError::Content("a number of more than 64 bits")),
                     _ => Ok(number),
                 };
             }
         }
+
+        // The number has no last byte. Either the input ends too early, which `take` reports, or the number is too
+        // long.
         self.take(BYTES_MAX)?;
         Err(EnvelopeError::Content("a number of more than 64 bits"))
     }
@@ -126,6 +139,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Reads a length, and then that many bytes.
     pub(crate) fn sized(&mut self) -> Result<&'a [u8]> {
         let len = self.count(1)?;
         self.take(len)
@@ -140,12 +154,13 @@ impl<'a> Reader<'a> {
         self.rest.len()
     }
 
+    /// Fails unless all the input has been read.
     pub(crate) fn end(self) -> Result<()> {
         if self.rest.is_empty() { Ok(()) } else { Err(EnvelopeError::Content("extra bytes at the end")) }
     }
 }
 
-/// Maps numbers near zero to small ones, whatever their sign.
+/// Maps 0, -1, 1, -2, … to 0, 1, 2, 3, …, so that numbers near zero have short varints whatever their sign.
 pub(crate) fn zigzag(number: i64) -> u64 {
     (number << 1 ^ number >> 63) as u64
 }
@@ -161,49 +176,54 @@ pub(crate) fn put_context(sink: &mut impl Sink, context: &CausalContext) {
     for ranges in context.ranges().chunk_by(|a, b| a.actor == b.actor) {
         sink.put_u64(ranges[0].actor.0);
         sink.put_varint(ranges.len() as u64);
-        let mut before = 0;
+
+        let mut previous_end = 0;
         for range in ranges {
-            sink.put_varint(range.after - before);
+            sink.put_varint(range.after - previous_end);
             sink.put_varint(range.upto - range.after);
-            before = range.upto;
+            previous_end = range.upto;
         }
     }
 }
 
 pub(crate) fn read_context(reader: &mut Reader<'_>) -> Result<CausalContext> {
     let mut context = CausalContext::default();
-    let mut actor_before = None;
-    // The smallest entry: an id (8 bytes), a count, a gap and a length.
-    for _ in 0..reader.count(11)? {
+    let mut previous_actor = None;
+
+    for _ in 0..reader.count(ACTOR_BYTES_MIN)? {
         let actor = ActorId(reader.u64()?);
-        if actor_before.is_some_and(|before| before >= actor) {
+        if previous_actor.is_some_and(|previous| previous >= actor) {
             return Err(EnvelopeError::Content("actors out of order"));
         }
-        actor_before = Some(actor);
+        previous_actor = Some(actor);
+
         read_ranges(reader, actor, &mut context)?;
     }
     Ok(context)
 }
 
 fn read_ranges(reader: &mut Reader<'_>, actor: ActorId, context: &mut CausalContext) -> Result<()> {
-    let count = reader.count(2)?;
+    let count = reader.count(RANGE_BYTES_MIN)?;
     if count == 0 {
         return Err(EnvelopeError::Content("an actor without a range"));
     }
     if context.len() + count > CausalContext::RANGES_MAX {
         return Err(EnvelopeError::Content("a context with too many ranges"));
     }
-    let mut before = 0u64;
+
+    let mut previous_end = 0u64;
     for index in 0..count {
-        let (gap, len) = (reader.varint()?, reader.varint()?);
+        let gap = reader.varint()?;
+        let len = reader.varint()?;
         if len == 0 || (index > 0 && gap == 0) {
             return Err(EnvelopeError::Content("ranges that touch or are empty"));
         }
-        let after = before.checked_add(gap);
-        let ends = after.and_then(|after| Some((after, after.checked_add(len)?)));
-        let (after, upto) = ends.ok_or(EnvelopeError::Content("a counter of more than 64 bits"))?;
+
+        let overflow = || EnvelopeError::Content("a counter of more than 64 bits");
+        let after = previous_end.checked_add(gap).ok_or_else(overflow)?;
+        let upto = after.checked_add(len).ok_or_else(overflow)?;
         context.push(Range { actor, after, upto });
-        before = upto;
+        previous_end = upto;
     }
     Ok(())
 }

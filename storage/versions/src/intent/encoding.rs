@@ -1,4 +1,7 @@
-//! The bytes of intents, in envelopes and between nodes. Byte table: `docs/internals/formats.md`.
+//! Encodes and decodes the intents of transactions, in envelopes and in messages between nodes.
+//!
+//! Each `put_` function has a `read_` function that takes the same fields in the same order, and checks them.
+//! `docs/internals/formats.md` has the byte table.
 
 use std::num::NonZeroU64;
 
@@ -11,10 +14,17 @@ use crate::{ActorId, Dot, EnvelopeError, Generation, Key, Receipt, Round, Series
 
 type Result<T> = std::result::Result<T, EnvelopeError>;
 
-const REPEATED: u8 = 1;
+// The flags of an intent's receipt.
+const RETRIED: u8 = 1;
 const RESENT: u8 = 2;
-/// Only from cluster version 10 on.
+
+// The kinds of effect.
+const EFFECT_NOTHING: u8 = 0;
+const EFFECT_WRITE: u8 = 1;
+const EFFECT_RENEWAL: u8 = 2;
+/// A flag in the same byte as the kind of effect. Only from cluster version 10 on.
 const BLOCKS_READS: u8 = 4;
+
 /// The smallest id: the length of its key, the token, a bucket, a zero, a key, the generation, the counter.
 const ID_BYTES_MIN: usize = 1 + 8 + 1 + 1 + 1 + 1 + 8;
 
@@ -73,27 +83,36 @@ pub(crate) fn put_intent(sink: &mut impl Sink, intent: &Intent) {
     put_lock(sink, &intent.lock);
     sink.put_u64(intent.attempt);
     put_receipt(sink, &intent.receipt);
+
     let (kind, version) = match &intent.effect {
-        Effect::Nothing => (0, None),
-        Effect::Write(version) => (1, Some(version)),
-        Effect::Renewal(version) => (2, Some(version)),
+        Effect::Nothing => (EFFECT_NOTHING, None),
+        Effect::Write(version) => (EFFECT_WRITE, Some(version)),
+        Effect::Renewal(version) => (EFFECT_RENEWAL, Some(version)),
     };
-    sink.put_u8(kind | if intent.blocks_reads { BLOCKS_READS } else { 0 });
+    let blocks_reads = if intent.blocks_reads { BLOCKS_READS } else { 0 };
+    sink.put_u8(kind | blocks_reads);
+
     if let Some(version) = version {
         put_sibling(sink, version);
     }
 }
 
 pub(crate) fn read_intent(reader: &mut Reader<'_>, whole: &Bytes) -> Result<Intent> {
-    let (lock, attempt, receipt) = (read_lock(reader)?, reader.u64()?, read_receipt(reader)?);
-    let (kind, dot) = (reader.u8()?, Dot { actor: ActorId::REGISTER, counter: lock.serial.counter });
-    let mut version = || read_sibling(reader, dot, whole, VersionLocation::Intent);
+    let lock = read_lock(reader)?;
+    let attempt = reader.u64()?;
+    let receipt = read_receipt(reader)?;
+    let kind = reader.u8()?;
+
+    // The version in an intent stores no dot, because it has the counter of the intent's serial.
+    let dot = Dot { actor: ActorId::REGISTER, counter: lock.serial.counter };
     let effect = match kind & !BLOCKS_READS {
-        0 => Effect::Nothing,
-        1 => Effect::Write(version()?),
-        2 => Effect::Renewal(version()?),
+        EFFECT_NOTHING => Effect::Nothing,
+        EFFECT_WRITE => Effect::Write(read_sibling(reader, dot, whole, VersionLocation::Intent)?),
+        EFFECT_RENEWAL => Effect::Renewal(read_sibling(reader, dot, whole, VersionLocation::Intent)?),
         _ => return Err(EnvelopeError::Content("an unknown effect of an intent")),
     };
+
+    // Applying the intent names the new version through its last past write, so there must be one.
     if matches!(&effect, Effect::Write(version) if version.metadata.past_writes.is_empty()) {
         return Err(EnvelopeError::Content("an intent whose version names no write"));
     }
@@ -101,7 +120,10 @@ pub(crate) fn read_intent(reader: &mut Reader<'_>, whole: &Bytes) -> Result<Inte
 }
 
 fn put_receipt(sink: &mut impl Sink, receipt: &Receipt) {
-    sink.put_u8(if receipt.is_retried { REPEATED } else { 0 } | if receipt.is_resent { RESENT } else { 0 });
+    let retried = if receipt.is_retried { RETRIED } else { 0 };
+    let resent = if receipt.is_resent { RESENT } else { 0 };
+    sink.put_u8(retried | resent);
+
     sink.put_u64(receipt.id);
     sink.put_varint(receipt.at_us);
     sink.put_varint(receipt.series.map_or(0, Series::to_bits));
@@ -109,13 +131,21 @@ fn put_receipt(sink: &mut impl Sink, receipt: &Receipt) {
 }
 
 fn read_receipt(reader: &mut Reader<'_>) -> Result<Receipt> {
-    let (flags, id, at_us) = (reader.u8()?, reader.u64()?, reader.varint()?);
-    let (series, fingerprint) = (reader.varint()?, reader.varint()?);
-    if flags & !(REPEATED | RESENT) != 0 || id == 0 || series != 0 && Series::from_bits(series).is_none() {
+    let flags = reader.u8()?;
+    let id = reader.u64()?;
+    let at_us = reader.varint()?;
+    let series = reader.varint()?;
+    let fingerprint = reader.varint()?;
+
+    let has_unknown_flags = flags & !(RETRIED | RESENT) != 0;
+    let has_invalid_series = series != 0 && Series::from_bits(series).is_none();
+    if has_unknown_flags || id == 0 || has_invalid_series {
         return Err(EnvelopeError::Content("an invalid receipt in an intent"));
     }
+
+    // The dot is a placeholder until the intent is applied.
     Ok(Receipt {
-        is_retried: flags & REPEATED != 0,
+        is_retried: flags & RETRIED != 0,
         is_resent: flags & RESENT != 0,
         series: Series::from_bits(series),
         fingerprint: NonZeroU64::new(fingerprint),
@@ -165,7 +195,9 @@ fn put_step(sink: &mut impl Sink, step: &Step) {
 }
 
 fn read_step(reader: &mut Reader<'_>) -> Result<Step> {
-    let (serial, request) = (read_serial(reader)?, reader.u64()?);
+    let serial = read_serial(reader)?;
+    let request = reader.u64()?;
+
     let action = match reader.u8()? {
         0 => Action::Commit(read_secondaries(reader)?),
         1 => Action::Abort,
@@ -179,7 +211,9 @@ fn read_step(reader: &mut Reader<'_>) -> Result<Step> {
 
 fn put_secondaries(sink: &mut impl Sink, secondaries: &[IntentId]) {
     sink.put_varint(secondaries.len() as u64);
-    secondaries.iter().for_each(|secondary| put_id(sink, secondary));
+    for secondary in secondaries {
+        put_id(sink, secondary);
+    }
 }
 
 fn read_secondaries(reader: &mut Reader<'_>) -> Result<Vec<IntentId>> {

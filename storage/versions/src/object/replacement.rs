@@ -1,5 +1,8 @@
-//! Tells when a change removes all values of an object. Such a change has the same result on the object's
-//! [summary](Object::summary), so a replica need not read the values.
+//! Tells whether a merge or an expiry removes all the values of an object.
+//!
+//! The store asks this of the object's [summary](Object::summary), which has the versions without their values. If no
+//! value remains, the result is the same for the summary as for the whole object, so the store need not read the
+//! values.
 
 use super::Object;
 
