@@ -1,18 +1,26 @@
-//! Storage of one node: versioned objects that are durable and checked for damage.
+//! The storage of one node: versioned objects that are durable and checked for damage.
 //!
-//! - [`versions`]: dots, causal contexts, objects with siblings, their encoding, and the rules by which a row changes. No I/O.
-//! - [`index`]: what an object has in an index of JSON fields, and whether it is a hit of a search. No I/O.
+//! The server calls this crate whenever a request, a repair or a partition transfer reads or writes the local replica
+//! of a key. Start reading at [`store::Store`], then follow a write through `store/write.rs`. The store's invariants
+//! are listed in [`store`].
+//!
+//! - [`versions`]: dots, causal contexts, objects with siblings, their encoding, and the rules by which a row changes.
+//!   It does no I/O.
+//! - [`index`]: the entries that an object has in a secondary index, and whether it matches a query. It does no I/O.
 //! - [`engine`]: an ordered, durable map of bytes, on disk or in memory.
-//! - [`store`]: the node's objects on top of both: atomic read-modify-write per key, instance ids, digests, quarantine.
+//! - [`store`]: keeps the node's objects in the engine. It adds atomic read-modify-write for each key, storage
+//!   instances, Merkle trees, and recovery from damage.
 //!
 //! # Code map
 //! Paths are relative to `src/store/`.
 //!
-//! - `write.rs` applies a write under the key's lock, and `facts.rs` gives the rules of a row the time, new dots and
-//!   the stable context. `scan.rs` reads keys, and `list.rs` lists them.
+//! - `write.rs` applies a client's write under the key's lock, and `merge.rs` a write from another node. `facts.rs`
+//!   supplies the rules of a row with the time, new dots and the stable context.
+//! - `scan.rs` reads keys, and `list.rs` lists them.
 //! - `partitions/fence.rs` and `buckets/generations.rs` reject writes for an outdated topology or bucket mode.
-//! - `register.rs`, `rounds.rs` and `intents.rs` serve linearizable buckets: writes, promises and leases, and intents.
-//! - Each write also updates the indexes (`indexes/entries.rs`), the change feed (`kept.rs`), the sizes for quotas
+//! - For linearizable buckets, `register.rs` serves writes, `rounds.rs` keeps promises and leases, and `intents.rs`
+//!   finds the intents of transactions.
+//! - Each write also updates the indexes (`indexes/entries.rs`), the change feed (`feed.rs`), the sizes for quotas
 //!   (`buckets/sizes.rs`) and the watches (`rows/observer.rs`).
 //! - `hints.rs` stores hints, and `reclaim/reap.rs` removes deleted and expired rows.
 //! - At startup, `directory/migration.rs` migrates format 1, `partitions/flushed_trees.rs` restores the Merkle trees,

@@ -1,5 +1,22 @@
-//! The store: versioned objects on top of an engine.
+//! The store keeps one node's versioned objects in a storage engine. This file defines [`Store`], opens it, and has its
+//! entry points for reads. Writes begin in `store/write.rs` and `store/merge.rs`.
 //!
+//! A write does not wait for the disk. It is *queued* for the engine's writer, and later *published*, which makes it
+//! visible to reads. A callback then acknowledges it. If the node may have lost writes in a partition, the partition is
+//! *distrusted*: its reads do not *count* as votes in a quorum until it has been refilled from other replicas.
+//!
+//! # Life cycle
+//! A node cannot tell alone whether its disk was replaced by an older copy, so it asks its peers before it serves.
+//!
+//! 1. It calls [`DataDirectory::open`] and [`Store::open`].
+//! 2. It asks its peers what they remember of its disk ([`DiskRecords::record_of`] on their side). They know from the
+//!    [`DiskReport`] that every message to a peer carries.
+//! 3. It calls [`assess_start`] for a verdict, then [`DataDirectory::join`] and [`Store::begin`].
+//! 4. It merges the rows that its peers returned, calls [`DiskRecords::note_all_reported`] and [`Partitions::install`],
+//!    and serves.
+//! 5. [`Store::tick`] runs once a second, and [`Store::close`] at the end.
+//!
+//! # Invariants
 //! - **S1** Read-modify-write is atomic per key. A striped lock is held from the read until the write is queued, and
 //!   the next write builds on a write that is still in the queue.
 //! - **S2** A dot is never used twice for a key, whatever happened to the directory or the clock. A new dot covers no
@@ -9,22 +26,16 @@
 //! - **S4** No call except [`Partitions::install`] waits for the writer. [`Store::try_read`], and [`Store::update`] and
 //!   [`Store::merge`] with [`IoMode::NonBlocking`], also never wait for the disk, or for a lock whose holder waits for
 //!   the disk, and read no large JSON. The other calls may.
-//! - **S5** Once [`Partitions::install`] has returned, a write that the new fences refuse is either done or never will be. A
-//!   read that they refuse returns nothing that was read after they were raised.
-//! - **S6** A removed partition leaves no row, no name and nothing in its Merkle tree. No later dot covers a write that
-//!   was removed with it.
-//! - **S7** Every acknowledged write that a partition's stable context covers is here, or what replaced it is, or it is
-//!   dead.
+//! - **S5** Once [`Partitions::install`] has returned, a write that the new fences refuse is either done or never will
+//!   be. A read that the fences refuse returns nothing that was read after they were raised.
+//! - **S6** A removed partition leaves no row, no name in the listings and nothing in its Merkle tree. No later dot
+//!   covers a write that was removed with it.
+//! - **S7** If a partition's stable context covers an acknowledged write, this node has that write or a write that
+//!   replaced it, unless the write is dead: deleted or expired.
 //! - **S8** A version of a register is written here only if this node has promised its leader's round and no later one,
-//!   or if a majority has it. When a promise is made, everything that was written under earlier ones is on disk.
-//! - **S10** Only objects of a bucket's present generation are written and read. A value of an ended generation changes no
-//!   row. If it may have been acknowledged, it is kept as a late write.
-//!
-//! A node calls [`DataDirectory::open`] and [`Store::open`], then asks its peers what they remember of it
-//! ([`DiskRecords::record_of`] on their side). It calls [`assess_start`], [`DataDirectory::join`] and [`Store::begin`],
-//! merges the rows that its peers returned, calls [`DiskRecords::note_all_reported`] and [`Partitions::install`], and serves.
-//! [`Store::tick`] runs once a second, and [`Store::close`] at the end. Every message to a peer carries a
-//! [`DiskReport`].
+//!   or if a majority has it. When a promise is made, everything that was written in earlier rounds is on disk.
+//! - **S10** Only objects of a bucket's present generation are written and read. A value of an ended generation changes
+//!   no row. If it may have been acknowledged, it is kept as a [`LateWrite`].
 
 mod buckets;
 mod directory;
@@ -138,7 +149,7 @@ pub enum Stored {
 /// block and must not call the store.
 pub type WriteCallback = Box<dyn FnOnce(Result<(), EngineError>) + Send>;
 
-/// State that exists only after the start has been judged.
+/// The state that exists only once [`Store::begin`] has received the verdict on this start and the partition count.
 struct ServingState {
     trees: Arc<Trees>,
     used_partitions: session::UsedPartitions,
@@ -148,21 +159,22 @@ struct ServingState {
 }
 
 impl ServingState {
-    /// Also returns the partitions whose promises cannot be read.
+    /// Loads the state. Also returns the partitions for which the promises to leaders of registers cannot be read.
     fn new(trees: Trees, engine: &dyn Engine, now: Duration) -> (Self, Vec<PartitionId>) {
         let partitions = trees.partitions();
         let used_partitions = session::UsedPartitions::new(partitions);
         let stable = stable::StableContexts::load(engine, partitions);
         let fences = fence::Fences::new(partitions);
         let (rounds, forgotten) = rounds::Rounds::load(engine, partitions, now);
+
         (Self { trees: Arc::new(trees), used_partitions, fences, stable, rounds }, forgotten)
     }
 }
 
 /// The state that the [`Store`], its handles and the callbacks of queued writes share.
 ///
-/// Each part is defined in the module of its subject, with the methods that need only that part. The methods of this type
-/// are the operations that span several parts, such as reading, writing and reaping a row.
+/// Each part is defined in the module of its subject, with the methods that need only that part. The methods of this
+/// type are the operations that span several parts, such as reading, writing and reaping a row.
 ///
 /// Fields are dropped in this order. The engine must come before the life cycle, which keeps the data directory locked.
 struct StoreCore {
@@ -197,7 +209,10 @@ struct WriteLimits {
     hints: HintAccount,
 }
 
-/// The storage of one node. Share it through an `Arc`. It reads and writes objects itself, and lends out its other parts.
+/// The storage of one node. Share it through an `Arc`.
+///
+/// Its own methods read and write objects. Other subjects have handles, such as [`hints`](Self::hints) and
+/// [`registers`](Self::registers).
 pub struct Store {
     core: Arc<StoreCore>,
     passes: Mutex<rebuild::Passes>,
@@ -207,8 +222,9 @@ pub struct Store {
 
 impl Store {
     /// Opens the disk engine in the directory. An engine that is damaged as a whole is moved aside, not deleted, and
-    /// the other replicas refill this node. An I/O error or an invalid setting changes nothing. The store serves nothing
-    /// until [`begin`](Self::begin). An engine of an earlier format is [migrated](DataDirectory::migrate) first.
+    /// the other replicas refill this node. An I/O error or an invalid setting changes nothing. The store serves
+    /// nothing until [`begin`](Self::begin). An engine of an earlier format is [migrated](DataDirectory::migrate)
+    /// first.
     pub fn open(
         directory: Arc<DataDirectory>,
         options: &StoreOptions,
@@ -216,6 +232,7 @@ impl Store {
         clock: Arc<dyn WallClock>,
     ) -> Result<Self, DirectoryError> {
         directory.migrate(engine, &|_| ())?;
+
         let engine = engine.clone();
         Self::open_with(directory, options, clock, move |path| {
             Ok(Arc::new(DiskEngine::open_with_summaries(path, &engine, partitions::summary::summarize)?))
@@ -233,20 +250,24 @@ impl Store {
         let guard = disk_space::DiskGuard::new(Some(directory.path().into()), options.reserve_bytes)
             .with_copy_margin(options.copy_margin_bytes);
         let actor = directory.start().instance;
+
         let (lifecycle, engine) = Lifecycle::open(directory, &*clock, Arc::new(open_engine))?;
         engine.set_reserve(guard.reserve_bytes());
         guard.measure_copy_room(&*engine);
-        let (peer_disks, value_cache) =
-            (peer_disks::PeerDisks::open(&*engine)?, value_cache::ValueCache::new(options.recent_bytes));
-        let hints = HintAccount::open(&*engine, options.hint_bytes.unwrap_or(guard.share_bytes()));
-        let store =
-            Self::new(engine, clock, actor, peer_disks, WriteLimits { guard, hints }, value_cache, Some(lifecycle));
+
+        let peer_disks = peer_disks::PeerDisks::open(&*engine)?;
+        let value_cache = value_cache::ValueCache::new(options.recent_bytes);
+        let hint_bytes_max = options.hint_bytes.unwrap_or(guard.share_bytes());
+        let hints = HintAccount::open(&*engine, hint_bytes_max);
+        let limits = WriteLimits { guard, hints };
+
+        let store = Self::new(engine, clock, actor, peer_disks, limits, value_cache, Some(lifecycle));
         store.core.indexes.load(&*store.core.engine)?;
         Ok(store)
     }
 
-    /// Creates a store over an engine without a data directory, for tests. It serves at once, at the highest cluster version,
-    /// and its reads count. A restart must pass an actor that was never used.
+    /// Creates a store over an engine without a data directory, for tests. It serves at once, at the highest cluster
+    /// version, and its reads count. A restart must pass an actor that was never used.
     pub fn over(
         engine: Arc<dyn Engine>,
         clock: Arc<dyn WallClock>,
@@ -266,6 +287,7 @@ impl Store {
     ) -> Self {
         let mut starts = StartHistory::default();
         starts.count(actor);
+
         let store = Self::without_directory(version, engine, clock, starts, partitions, &[]);
         store.registers().follow_leases([]);
         store
@@ -292,19 +314,30 @@ impl Store {
         distrusted: &[PartitionId],
     ) -> Self {
         let guard = disk_space::DiskGuard::new(None, None);
-        let (peer_disks, value_cache) =
-            (peer_disks::PeerDisks::open(&*engine).unwrap_or_default(), value_cache::ValueCache::new(0));
+        let peer_disks = peer_disks::PeerDisks::open(&*engine).unwrap_or_default();
+        let value_cache = value_cache::ValueCache::new(0);
         let hints = HintAccount::open(&*engine, guard.share_bytes());
+        let limits = WriteLimits { guard, hints };
         let actor = starts.instance().expect("the history contains this start");
-        let store = Self::new(engine, clock, actor, peer_disks, WriteLimits { guard, hints }, value_cache, None);
-        store.core.indexes.load(&*store.core.engine).unwrap_or_default();
-        store.core.recovery.begin_checking_reports(starts);
-        let trees = Trees::new(partitions, scan::has_no_objects(&*store.core.engine));
-        store.core.serve(actor, trees).expect("invariant: a store without a directory writes no files");
-        let trusting = store.core.recovery.eligibility.remove(partitions, distrusted, |_| Ok::<_, Infallible>(()));
-        trusting.unwrap_or_else(|never| match never {});
-        let serving = store.core.serving.get().expect("invariant: the store serves");
-        distrusted.iter().for_each(|partition| serving.stable.suspend(*partition));
+
+        let store = Self::new(engine, clock, actor, peer_disks, limits, value_cache, None);
+        let core = &store.core;
+        core.indexes.load(&*core.engine).unwrap_or_default();
+
+        // There is no verdict on the start to wait for, so the store serves at once.
+        core.recovery.begin_checking_reports(starts);
+        let trees = Trees::new(partitions, scan::has_no_objects(&*core.engine));
+        core.serve(actor, trees).expect("invariant: a store without a directory writes no files");
+
+        // Until the distrusted partitions are refilled, their reads do not count and their stable contexts are not
+        // used.
+        let save_nothing = |_: &UntrustedPartitions| Ok::<_, Infallible>(());
+        let Ok(_) = core.recovery.eligibility.remove(partitions, distrusted, save_nothing);
+        let serving = core.serving.get().expect("invariant: the store serves");
+        for &partition in distrusted {
+            serving.stable.suspend(partition);
+        }
+
         store.follow_cluster_version(version);
         store
     }
@@ -318,10 +351,14 @@ impl Store {
         value_cache: value_cache::ValueCache,
         lifecycle: Option<Lifecycle>,
     ) -> Self {
-        let untrusted =
-            lifecycle.as_ref().map_or(UntrustedPartitions::Nothing, |lifecycle| lifecycle.directory.untrusted());
+        let untrusted = match &lifecycle {
+            Some(lifecycle) => lifecycle.directory.untrusted(),
+            None => UntrustedPartitions::Nothing,
+        };
         let counter = lifecycle.as_ref().map_or(0, Lifecycle::counter);
-        // A store without a directory has no members to agree with.
+
+        // Expired values are dropped only up to the time that the members agree on. A store without a directory has no
+        // members to agree with, so its own clock alone decides.
         let agreed_us = if lifecycle.is_some() { 0 } else { u64::MAX };
 
         let core = StoreCore {
@@ -340,6 +377,7 @@ impl Store {
             counters: Counters::default(),
             lifecycle,
         };
+
         let sweep = Sweep::default();
         let passes = Mutex::new(rebuild::Passes::new(sweep.clone()));
         Self { core: Arc::new(core), passes, sweep, upkeep: Mutex::default() }
@@ -347,18 +385,26 @@ impl Store {
 
     /// Carries out the verdict on this start, durably, and begins to serve. A second call does nothing.
     pub fn begin(&self, verdict: StartVerdict, partitions: PartitionCount) -> Result<(), DirectoryError> {
-        let (Some(lifecycle), None) = (&self.core.lifecycle, self.core.serving.get()) else { return Ok(()) };
-        let trees = lifecycle.begin(verdict, partitions, &*self.core.engine)?;
-        let trees = trees.unwrap_or_else(|| Trees::new(partitions, scan::has_no_objects(&*self.core.engine)));
-        self.core.recovery.eligibility.set(lifecycle.directory.untrusted());
-        self.core.serve(lifecycle.directory.start().instance, trees)?;
-        // From here on the reports of peers are judged, which needs the partitions.
-        self.core.recovery.begin_checking_reports(lifecycle.directory.starts());
+        let core = &self.core;
+        let Some(lifecycle) = &core.lifecycle else { return Ok(()) };
+        if core.serving.get().is_some() {
+            return Ok(());
+        }
+
+        let trees = match lifecycle.begin(verdict, partitions, &*core.engine)? {
+            Some(saved_trees) => saved_trees,
+            None => Trees::new(partitions, scan::has_no_objects(&*core.engine)),
+        };
+        core.recovery.eligibility.set(lifecycle.directory.untrusted());
+        core.serve(lifecycle.directory.start().instance, trees)?;
+
+        // The reports of peers can be checked only now, because that needs the partitions.
+        core.recovery.begin_checking_reports(lifecycle.directory.starts());
         Ok(())
     }
 
-    /// Sets the time that the members agree on, in µs since 1970. Values that have expired by then are dropped, and
-    /// none before the first call. Call it at least every second.
+    /// Sets the time that the members agree on, in µs since 1970. Values that have expired by then are dropped. No
+    /// value is dropped before the first call. Call it at least every second.
     pub fn set_agreed_time(&self, agreed_us: u64) {
         self.core.clock.set_agreed(agreed_us);
     }
@@ -371,7 +417,8 @@ impl Store {
     /// Reads the published state of a key for a request. May wait for the disk.
     ///
     /// `planned` is the epoch of the topology with which the request was planned. The only error is
-    /// [`StoreError::Moved`]: the key's partition has moved on since, and what this node holds is no vote (S5).
+    /// [`StoreError::Moved`]: the replicas of the key's partition have changed since, so what this node holds must not
+    /// count as a vote (S5).
     pub fn read(&self, key: &Key, planned: Epoch) -> Result<Stored, StoreError> {
         self.core.unless_moved(key, planned, self.stored(key))
     }
@@ -419,8 +466,8 @@ impl Store {
     }
 
     /// Makes all earlier writes durable, including those with the durability `Interval`. `done` gets an error if this
-    /// fails, or if one of those writes fails in the queue. A write that had failed before the call changes nothing: its
-    /// own callback got the error.
+    /// fails, or if one of those writes fails in the queue. A write that had failed before the call changes nothing:
+    /// its own callback got the error.
     pub fn sync(&self, done: WriteCallback) -> Result<(), EngineError> {
         self.core.sync(done)
     }

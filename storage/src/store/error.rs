@@ -1,4 +1,8 @@
-//! Errors of the store and of the data directory.
+//! The errors of this crate: [`StoreError`] for a call to an open store, and [`DirectoryError`] for a data directory
+//! that cannot be used.
+//!
+//! Many store errors are not failures, but tell the caller what to do next: repeat the call on a disk thread
+//! (`NeedsDisk`), plan the request with another topology (`Moved`), or ask a majority first (`FirstTouch`).
 
 use std::fs;
 use std::io;
@@ -107,7 +111,7 @@ pub enum DirectoryError {
     Foreign { path: PathBuf, here: u128, asked: u128 },
     #[error("{path} is damaged: {reason}")]
     Damaged { path: PathBuf, reason: String },
-    #[error("cannot {action} {path}: {source}{}", whose(path, source))]
+    #[error("cannot {action} {path}: {source}{}", ownership_note(path, source))]
     Io { action: &'static str, path: PathBuf, source: io::Error },
     #[error(
         "{path} already has {count} damaged engines that were moved aside: inspect them, move them away, then start again"
@@ -136,13 +140,16 @@ impl DirectoryError {
     }
 }
 
-/// For a denied permission: the user of this process, and the replica of the file or of its nearest existing parent. It
-/// helps an operator who mounted another user's volume and can see only the log, not the container.
-fn whose(path: &Path, source: &io::Error) -> String {
-    let there = path.ancestors().find_map(|path| Some((path, fs::metadata(path).ok()?)));
-    let Some((path, metadata)) = there.filter(|_| source.kind() == io::ErrorKind::PermissionDenied) else {
+/// If a permission was denied, names the user of this process and the owner of the file, or of its nearest existing
+/// parent. It helps an operator who mounted another user's volume and can see only the log, not the container.
+/// For other errors, the note is empty.
+fn ownership_note(path: &Path, source: &io::Error) -> String {
+    let nearest_existing = path.ancestors().find_map(|path| Some((path, fs::metadata(path).ok()?)));
+    let Some((path, metadata)) = nearest_existing else { return String::new() };
+    if source.kind() != io::ErrorKind::PermissionDenied {
         return String::new();
-    };
+    }
+
     format!(
         "; this process is user {} and group {}, and {} belongs to user {} and group {} with mode {:04o}",
         rustix::process::geteuid(),
@@ -166,8 +173,8 @@ mod tests {
         let file = directory.path().join("LOCK");
         let denied = DirectoryError::io("open", &file)(io::ErrorKind::PermissionDenied.into()).to_string();
         let uid = rustix::process::geteuid();
-        let replica = format!("; this process is user {uid} and group ");
-        assert!(denied.contains(&replica), "{denied}");
+        let process = format!("; this process is user {uid} and group ");
+        assert!(denied.contains(&process), "{denied}");
         let whose = format!("and {} belongs to user {uid} and group ", directory.path().display());
         assert!(denied.contains(&whose) && denied.ends_with("with mode 0700"), "{denied}");
         let full = DirectoryError::io("open", &file)(io::ErrorKind::StorageFull.into()).to_string();

@@ -1,4 +1,8 @@
-//! Connects the store with the [rules of a row](crate::versions::row): gives them their facts, and takes their refusals.
+//! Connects the store with the [rules of a row](crate::versions::row), which compute what a write makes of an object.
+//!
+//! The rules are pure functions, so the store has to supply whatever else they need: the time, counters for new dots,
+//! the stable context, and what the cluster version allows. A write builds a [`KeyKnowledge`] for that while it holds
+//! the key's lock. If the rules refuse the write, [`Counters::refused`] turns the refusal into the store's error.
 
 use super::partitions::stable::KeyContexts;
 use super::reclaim::removed_receipts::Removal;
@@ -8,14 +12,14 @@ use crate::Key;
 use crate::versions::row::{Facts, Node, Refusal};
 
 /// What this node knows of a key beside its row.
-pub(super) struct Knowledge<'a> {
+pub(super) struct KeyKnowledge<'a> {
     store: &'a StoreCore,
     serving: &'a ServingState,
     key: &'a Key,
     contexts: KeyContexts,
 }
 
-impl<'a> Knowledge<'a> {
+impl<'a> KeyKnowledge<'a> {
     /// Call it while the key is locked, and after its row was read (S7).
     pub(super) fn of(store: &'a StoreCore, key: &'a Key) -> Result<Self, StoreError> {
         let serving = store.serving()?;
@@ -38,10 +42,12 @@ impl<'a> Knowledge<'a> {
     }
 }
 
-impl Node for Knowledge<'_> {
+impl Node for KeyKnowledge<'_> {
     fn next_counter(&self, above: u64, now_us: u64) -> Option<u64> {
-        // If the partition is lost later, this instance must not go on (S2).
-        self.serving.used_partitions.note(self.serving.trees.partitions().partition_of(self.key.token()));
+        // If the partition is lost later, this instance must be replaced, or its dots would cover the lost write (S2).
+        let partition = self.serving.trees.partitions().partition_of(self.key.token());
+        self.serving.used_partitions.note(partition);
+
         self.store.dots.next_counter(above, now_us)
     }
 
@@ -58,13 +64,20 @@ impl Node for Knowledge<'_> {
     }
 
     fn removed_until_us(&self, reapable_us: u64) -> u64 {
-        let until_us = |removal| self.store.writes.removed_receipts.until_us(self.key, removal);
-        let (reaped_us, ended_us) = (until_us(Removal::Reaped), until_us(Removal::Ended));
-        let ended_us = ended_us.max(self.store.buckets.gate(self.key.bucket()).rule.widened_us);
+        let removed_receipts = &self.store.writes.removed_receipts;
+        let reaped_here_us = removed_receipts.until_us(self.key, Removal::Reaped);
+        let generation_ended_us = removed_receipts.until_us(self.key, Removal::Ended);
 
-        // The other replicas may have reaped a row that this node has never had.
-        let is_whole = self.contexts.expected.is_none() && self.store.recovery.eligibility.covers(self.key.token());
-        ended_us.max(if is_whole { reaped_us.min(reapable_us) } else { reapable_us })
+        // If the bucket was converted to a higher N, its new replicas have never had the receipts from before.
+        let widened_us = self.store.buckets.gate(self.key.bucket()).rule.widened_us;
+
+        // While this node copies or refills the partition, its own record of reaped rows is not enough: the other
+        // replicas may have reaped a row that it has never had.
+        let is_copying = self.contexts.expected.is_some();
+        let has_whole_partition = !is_copying && self.store.recovery.eligibility.covers(self.key.token());
+        let reaped_us = if has_whole_partition { reaped_here_us.min(reapable_us) } else { reapable_us };
+
+        generation_ended_us.max(widened_us).max(reaped_us)
     }
 
     fn siblings_bytes_max(&self) -> usize {

@@ -1,5 +1,7 @@
-//! The formats and rules that the store may use only once the cluster version has reached them. Until then, a member may
-//! run a release that does not know them.
+//! Tracks which row formats and rules the cluster version allows.
+//!
+//! During an upgrade, a member may still run a release that does not know a new format. So the store uses the format
+//! only once the cluster version has reached it. The node passes on each cluster version, and writes check these flags.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -19,12 +21,12 @@ impl ClusterFeatures {
         self.has_fallback_receipts.fetch_or(version >= ClusterVersion::FALLBACK_RECEIPTS, Ordering::Relaxed);
     }
 
-    /// Whether rows may have the formats of cluster version 8.
+    /// Whether rows may have the formats that keep retried writes, TTLs and documents exact (cluster version 8).
     pub(super) fn has_exact_writes(&self) -> bool {
         self.has_exact_writes.load(Ordering::Relaxed)
     }
 
-    /// Whether the cluster version has reached `FALLBACK_RECEIPTS`.
+    /// Whether a receipt may record that its fallback may have forgotten an earlier attempt (cluster version 11).
     pub(super) fn has_fallback_receipts(&self) -> bool {
         self.has_fallback_receipts.load(Ordering::Relaxed)
     }

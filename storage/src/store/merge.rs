@@ -1,4 +1,13 @@
-//! A replica's write: an envelope is [merged](row::merge) into the stored object.
+//! Carries out a replica's write: an envelope from another node is [merged](row::merge) into the stored object.
+//!
+//! Coordinators, hinted handoff, anti-entropy, partition transfers and the leaders of registers all send envelopes.
+//! Their entry points differ mainly in the [`MergeSource`] that they pass to [`StoreCore::merge`], which locks the key,
+//! checks that the write is allowed, merges, and queues the result like any other write ([`write`](super::write)).
+//!
+//! Often the replica already has everything in the envelope. It then writes nothing, but acknowledges only once the
+//! stored object is as durable as the sender has asked for ([`StoreCore::wait_for`]).
+
+mod merged_object;
 
 use std::sync::Arc;
 
@@ -15,24 +24,33 @@ use super::partitions::stable::KeyContexts;
 use super::partitions::summary::Head;
 use super::reclaim::removed_receipts::Removal;
 use super::rows::heads::OldValues;
-use super::rows::index::{IndexChange, IndexEntries};
-use super::rows::large_json::Sent;
+use super::rows::large_json::WriteInput;
 use super::scan::IoMode;
 use super::status::add_one;
-use super::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
+use super::write::{Cause, KeyAccess, PendingWrite, QueuedRow, StoredState};
 use super::{MergeOutcome, Store, StoreCore, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::{Durability, EngineError};
 use crate::versions::register::Appearance;
-use crate::versions::row::{self, Base, Merged, Row, Sender};
+use crate::versions::row::{self, Base, Sender};
 use crate::versions::{ConcurrentDots, Object};
+use merged_object::{MergeEffect, MergedObject, OldRow};
+
+/// Where a merged envelope comes from, and what follows from that.
+#[derive(Clone, Copy)]
+pub(super) struct MergeSource {
+    pub(super) sender: Sender,
+    /// Counts only for a copied row. For other rows, the cause follows from what the merge changes.
+    pub(super) cause: Cause,
+    pub(super) space: UsableSpace,
+}
 
 /// The disk space that a merge may use.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Space {
-    /// The room for copies, which ends well above the reserve.
+pub(super) enum UsableSpace {
+    /// The room for copies, which ends well above the disk's reserve.
     Copies,
-    /// What the disk guard allows the writes of clients.
+    /// The free space above the reserve, as for the writes of clients.
     Free,
     /// The reserve too.
     Reserve,
@@ -41,8 +59,9 @@ pub(super) enum Space {
 impl Store {
     /// Performs a replica's write: merges an envelope into the stored object. A damaged row is replaced. Versions that
     /// this replica has seen and that were replaced since are dropped (S7). A new version of a register is refused as
-    /// [`StoreError::Undecided`]: only its leader can tell whether it is valid. See [`update`](Self::update) for `planned` and
-    /// `claim`. `claim` receives the stored values that are [concurrent](Object::concurrent_with) with the envelope.
+    /// [`StoreError::Undecided`]: only its leader can tell whether it is valid. See [`update`](Self::update) for
+    /// `planned` and `claim`. `claim` receives the stored values that are [concurrent](Object::concurrent_with) with
+    /// the envelope.
     pub fn merge(
         &self,
         key: &Key,
@@ -55,8 +74,8 @@ impl Store {
         self.merge_built_on(key, incoming, None, durability, planned, mode, claim)
     }
 
-    /// Like [`merge`](Self::merge), with the [base](super::Updated::base) of the envelope. If the stored row has that digest, no
-    /// receipt is decoded.
+    /// Like [`merge`](Self::merge), with the [base](super::Updated::base) of the envelope: the digest of the row that
+    /// the coordinator's write replaced. If the stored row has that digest, no receipt has to be decoded.
     #[allow(clippy::too_many_arguments, reason = "the parts of one message, and how to carry it out")]
     pub fn merge_built_on(
         &self,
@@ -68,7 +87,7 @@ impl Store {
         mode: IoMode,
         claim: impl FnOnce(ConcurrentDots) -> Option<WriteCallback>,
     ) -> Result<MergeOutcome, StoreError> {
-        let from = (Sender::Any, Cause::Write, Space::Free);
+        let from = MergeSource { sender: Sender::Any, cause: Cause::Write, space: UsableSpace::Free };
         self.core.merge(key, incoming, base, from, durability, planned, mode, claim)
     }
 
@@ -81,12 +100,13 @@ impl Store {
         durability: Durability,
         done: WriteCallback,
     ) -> Result<MergeOutcome, StoreError> {
-        let from = (Sender::Any, Cause::Write, Space::Copies);
+        let from = MergeSource { sender: Sender::Any, cause: Cause::Write, space: UsableSpace::Copies };
         self.core.merge(key, incoming, None, from, durability, Epoch::ANY, IoMode::Blocking, |_| Some(done))
     }
 
-    /// Like [`merge_repair`](Self::merge_repair), for a node that copies the row from a replica because it lacks some: what it has not
-    /// is no proof that it was replaced. With [`Durability::Interval`], the row is on disk only after [`sync`](Self::sync).
+    /// Like [`merge_repair`](Self::merge_repair), for a node that copies a partition from a replica. Such a node lacks
+    /// rows, so the absence of a version does not prove that the version was replaced. With [`Durability::Interval`],
+    /// the row is on disk only after [`sync`](Self::sync).
     pub fn merge_copy(
         &self,
         key: &Key,
@@ -97,7 +117,7 @@ impl Store {
         self.merge_moved(key, incoming, None, durability, done)
     }
 
-    /// Like [`merge_copy`](Self::merge_copy). With an origin, the row keeps its place among the kept changes.
+    /// Like [`merge_copy`](Self::merge_copy). With an origin, the row keeps its position in the change feed.
     pub fn merge_moved(
         &self,
         key: &Key,
@@ -106,11 +126,12 @@ impl Store {
         durability: Durability,
         done: WriteCallback,
     ) -> Result<MergeOutcome, StoreError> {
-        let from = (Sender::Source, Cause::Copy(origin), Space::Copies);
+        let from = MergeSource { sender: Sender::Source, cause: Cause::Copy(origin), space: UsableSpace::Copies };
         self.core.merge(key, incoming, None, from, durability, Epoch::ANY, IoMode::Blocking, |_| Some(done))
     }
 
-    /// Like [`merge`](Self::merge), for a version of a register that a majority has: every replica may have it.
+    /// Like [`merge`](Self::merge), for a version of a register that a majority has. Any replica may store such a
+    /// version, whichever round it has promised.
     pub fn merge_decided(
         &self,
         key: &Key,
@@ -119,18 +140,20 @@ impl Store {
         mode: IoMode,
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<MergeOutcome, StoreError> {
-        let from = (Sender::Witness, Cause::Write, Space::Free);
+        let from = MergeSource { sender: Sender::Witness, cause: Cause::Write, space: UsableSpace::Free };
         self.core.merge(key, incoming, None, from, Durability::Fsync, planned, mode, |_| claim())
     }
 }
 
-/// Whether a version decides or ends the intent that is held here. That needs only the room of a delete: the intent has brought the
-/// value already. If it were refused, a full disk would lock keys, also those on other nodes, and no client could delete them.
+/// Whether the incoming version commits or ends the stored intent. Such a write needs only the room of a delete,
+/// because the intent has brought the value already. If it were refused, a full disk would keep the transaction's keys
+/// locked, also on other nodes, and no client could delete them.
 fn resolves_intent(held: &StoredState, incoming: &Object) -> bool {
     let has_intent = matches!(held, StoredState::Found { object, .. } if object.intent().is_some());
     has_intent && incoming.intent().is_none_or(|intent| intent.is_committed())
 }
 
+/// Classifies a merge for the check against its bucket's mode. Only a client's request is planned with an epoch.
 fn writer(sender: Sender, planned: Epoch) -> Writer {
     match sender {
         Sender::Leader { n, .. } => Writer::Leader(n),
@@ -140,162 +163,233 @@ fn writer(sender: Sender, planned: Epoch) -> Writer {
 }
 
 impl StoreCore {
+    /// Merges an envelope into the stored object, and queues the result if it is new. See [`Store::merge`].
     #[allow(clippy::too_many_arguments, reason = "the arguments of the public functions, and who calls")]
     pub(super) fn merge(
         self: &Arc<Self>,
         key: &Key,
         incoming: &Bytes,
         base: Option<u64>,
-        (sender, cause, space): (Sender, Cause, Space),
+        source: MergeSource,
         durability: Durability,
         planned: Epoch,
         mode: IoMode,
         claim: impl FnOnce(ConcurrentDots) -> Option<WriteCallback>,
     ) -> Result<MergeOutcome, StoreError> {
-        let (core, mut object) = (self, Object::decode(incoming)?);
-        // Another replica may drop an expired value later than this one. Here it would be dropped again.
-        let has_dropped_values = object.drop_expired(core.dropped_until_us());
-        let needed = match space {
-            Space::Copies | Space::Free => {
-                AllowedWrites::for_values(object.siblings.iter().map(|sibling| &sibling.value))
-            }
-            Space::Reserve => AllowedWrites::Nothing,
-        };
-        let is_short = object.register().is_some() && core.check_space(needed).is_err();
-        core.check_space(if is_short { AllowedWrites::Deletes } else { needed })?;
-        let old_values = OldValues::ReplacedBy(&object);
-        let (access, state) =
-            core.admit_for(key, writer(sender, planned), Some(object.generation), old_values, planned, mode)?;
-        if is_short && !resolves_intent(&state, &object) {
-            return Err(StoreError::LowDisk);
-        }
-        // The outcome of a transaction may use the reserve, or its key would stay unreadable.
-        if !resolves_intent(&state, &object) {
-            access.room.set(needed);
-        }
-        core.recovery.troubled.check_json(&access, key, &state, Sent::Envelope(incoming), mode)?;
+        // The sender may not have dropped an expired value yet. If it were stored, it would have to be dropped again.
+        let mut object = Object::decode(incoming)?;
+        let has_dropped_values = object.drop_expired(self.dropped_until_us());
+
+        let needed = source.space.needed_for(&object);
+        let (access, state) = self.admit_merge(key, &object, source.sender, needed, planned, mode)?;
+        self.recovery.troubled.check_json(&access, key, &state, WriteInput::Envelope(incoming), mode)?;
+
+        // An object from before the bucket changed its mode changes no row (S10).
         if access.gate.has_ended(&object) {
-            core.note_removal(&access, key, &object, Removal::Ended)?;
-            core.keep_late_write(&access, key, &object, claim(None).ok_or(StoreError::GivenUp)?)?;
+            self.note_removal(&access, key, &object, Removal::Ended)?;
+            let done = claim(None).ok_or(StoreError::GivenUp)?;
+            self.keep_late_write(&access, key, &object, done)?;
             return Ok(MergeOutcome::Unchanged);
         }
-        if let Sender::Leader { n, round } = sender
-            && !mutant("accepts from any leader")
-        {
-            core.serving()?.rounds.check_promise(&core.recovery.eligibility, key, n, round)?;
-        }
+
+        self.check_leader(key, source.sender)?;
         let is_register = access.gate.is_register(&object);
-        let contexts = &core.serving()?.stable;
+        let contexts = &self.serving()?.stable;
         let KeyContexts { stable, expected } = contexts.with_expected(key);
-        // A replica lacks such a row only if it has lost it, so that is no proof that it was replaced.
-        let is_missed =
-            sender == Sender::Any && matches!(state, StoredState::Nothing) && core.keeps_settled_row(key, &object);
-        let sender = if is_missed { Sender::Source } else { sender };
-        let cause = if sender == Sender::Source { cause } else { core.cause_of_merge(&state, &object) };
+
+        // The change feed keeps some dead rows from being reaped. If such a row is absent, this replica has lost it.
+        // The absence does not prove that it was replaced, so it is merged like a copy.
+        let is_lost_row = source.sender == Sender::Any
+            && matches!(state, StoredState::Nothing)
+            && self.keeps_settled_row(key, &object);
+        let sender = if is_lost_row { Sender::Source } else { source.sender };
+        let cause = if sender == Sender::Source { source.cause } else { self.cause_of_merge(&state, &object) };
+
         let (row, old) = OldRow::take_apart(state);
-        let base = if base.map(ReplacedRow::Digest) == Some(old.replaced) { Base::HeldRow } else { Base::Unknown };
+        let is_built_on_stored_row = base.is_some_and(|digest| old.replaced == ReplacedRow::Digest(digest));
+        let base = if is_built_on_stored_row { Base::HeldRow } else { Base::Unknown };
         let merged = row::merge(row, object, sender, base, &stable, expected.as_deref())
-            .map_err(|it| core.counters.refused(it))?;
-        let as_sent = || match sender {
-            _ if has_dropped_values => None,
-            // Rows of a page have buffers of their own.
-            Sender::Source if !is_missed => Some(incoming.clone()),
-            // A copy, because the bytes are a slice of a large network buffer and would keep it in memory.
-            _ => Some(Bytes::copy_from_slice(incoming)),
-        };
-        let Some(joined) = MergedObject::new(old, merged, as_sent) else {
-            claim(None).ok_or(StoreError::GivenUp)?(Ok(()));
-            add_one(&core.counters.unchanged);
+            .map_err(|refusal| self.counters.refused(refusal))?;
+
+        let reusable_envelope = if has_dropped_values { None } else { Some(incoming) };
+        let Some(mut merged) = MergedObject::new(old, merged, reusable_envelope, source.sender) else {
+            let done = claim(None).ok_or(StoreError::GivenUp)?;
+            done(Ok(()));
+            add_one(&self.counters.unchanged);
             return Ok(MergeOutcome::Unchanged);
         };
-        // This comes before a register is left to its leader, which would send it like the write of a client.
-        if matches!(space, Space::Copies)
-            && joined.takes_room(needed)
-            && !core.writes.guard.copies.take(joined.object.len())
-        {
+
+        // The room for copies is checked before a register is left to its leader below. The leader would send the
+        // version like a client's write, to which this limit does not apply.
+        let needs_copy_room = matches!(source.space, UsableSpace::Copies) && merged.takes_room(needed);
+        if needs_copy_room && !self.writes.guard.copies.take(merged.object.len()) {
             return Err(StoreError::LowDisk);
         }
-        if is_register && sender == Sender::Any && joined.already_stored.is_none() {
+
+        // Only the leader can tell whether a new version of a register is valid (S8).
+        if is_register && sender == Sender::Any && merged.is_new() {
             return Err(StoreError::Undecided);
         }
-        let mut done = claim(joined.concurrent).ok_or(StoreError::GivenUp)?;
-        if let Some(queued_write) = joined.already_stored {
-            // A copy is less durable than any write of a client.
-            let may_be_a_copy = sender != Sender::Source && core.writes.sync_progress.has_unsynced_copies();
-            match core.wait_for(&access, queued_write, if may_be_a_copy { Durability::Fsync } else { durability }, done)
-            {
-                Ok(merged) => {
-                    add_one(&core.counters.unchanged);
-                    return Ok(merged);
+
+        let mut done = claim(merged.concurrent.take()).ok_or(StoreError::GivenUp)?;
+        if let MergeEffect::AlreadyStored { queued_write } = merged.effect {
+            // The stored row may be a copy, which is less durable than any write of a client until it is synced.
+            let may_be_a_copy = sender != Sender::Source && self.writes.sync_progress.has_unsynced_copies();
+            let required = if may_be_a_copy { Durability::Fsync } else { durability };
+
+            match self.wait_for(&access, queued_write, required, done) {
+                Ok(outcome) => {
+                    add_one(&self.counters.unchanged);
+                    return Ok(outcome);
                 }
-                // The object is written once more, as durably as it is asked for.
+                // The stored object may not be durable enough, so it is written again.
                 Err(not_called) => done = not_called,
             }
         }
-        if joined.replaced == ReplacedRow::Unreadable {
-            // The incoming object may lack a write that was acknowledged here. The readable row would count as a vote,
-            // so the partition is distrusted until it has been refilled.
-            core.record_lost_row(key)?;
-        }
-        let MergedObject { replaced, object, mut index, .. } = joined;
-        index.forget_unless(core.recovery.eligibility.covers(key.token()));
-        let row = QueuedRow { replaced, object, durability, hints: SmallVec::new(), index, cause };
-        core.commit(access, key, row, done)?;
+
+        self.commit_merged(access, key, merged, durability, cause, done)?;
         contexts.note_merge(key);
-        add_one(&core.counters.merges);
+        add_one(&self.counters.merges);
         Ok(MergeOutcome::Queued)
     }
 
-    fn cause_of_merge(&self, held: &StoredState, incoming: &Object) -> Cause {
-        // Replicas shrink an expired document at different moments, and repairs go both ways. Watches have had its expiry long ago.
-        let brings_no_news = |document: &Object| {
-            let noted_us = self.dropped_until_us().min(self.buckets.unnoted_expiries_us().saturating_sub(1));
-            document.siblings.iter().any(|version| version.has_expired(noted_us))
-                && document.context.covers(&incoming.context)
-        };
-        match held {
-            StoredState::Found { object, .. } if object.is_document() && brings_no_news(object) => Cause::Upkeep,
-            StoredState::Nothing if incoming.register().is_some() => {
-                Cause::of_register(Appearance::default(), incoming.appearance())
+    /// Checks that the disk has the `needed` room for the incoming object, locks the key, and reads its stored state.
+    #[inline]
+    fn admit_merge(
+        self: &Arc<Self>,
+        key: &Key,
+        incoming: &Object,
+        sender: Sender,
+        needed: AllowedWrites,
+        planned: Epoch,
+        mode: IoMode,
+    ) -> Result<(KeyAccess<'_>, StoredState), StoreError> {
+        // A register is not refused yet for lack of room. It may resolve an intent, which only the stored state shows.
+        let register_lacks_room = incoming.register().is_some() && self.check_space(needed).is_err();
+        self.check_space(if register_lacks_room { AllowedWrites::Deletes } else { needed })?;
+
+        let writer = writer(sender, planned);
+        let old_values = OldValues::ReplacedBy(incoming);
+        let (access, state) = self.admit_for(key, writer, Some(incoming.generation), old_values, planned, mode)?;
+
+        // The outcome of a transaction may use the reserve, or its key would stay unreadable.
+        if !resolves_intent(&state, incoming) {
+            if register_lacks_room {
+                return Err(StoreError::LowDisk);
             }
-            StoredState::Found { object, .. } | StoredState::Head(Head { object, .. })
-                if incoming.register().is_some() =>
-            {
+            access.room.set(needed);
+        }
+        Ok((access, state))
+    }
+
+    /// If the sender is a leader, returns an error unless this node has promised exactly that leader's round (S8).
+    fn check_leader(&self, key: &Key, sender: Sender) -> Result<(), StoreError> {
+        let Sender::Leader { n, round } = sender else { return Ok(()) };
+        if mutant("accepts from any leader") {
+            return Ok(());
+        }
+
+        self.serving()?.rounds.check_promise(&self.recovery.eligibility, key, n, round)
+    }
+
+    /// Queues the result of a merge.
+    #[inline]
+    fn commit_merged(
+        self: &Arc<Self>,
+        access: KeyAccess<'_>,
+        key: &Key,
+        merged: MergedObject,
+        durability: Durability,
+        cause: Cause,
+        done: WriteCallback,
+    ) -> Result<(), StoreError> {
+        let MergedObject { replaced, object, mut index, .. } = merged;
+
+        // The damaged row may have had an acknowledged write that the incoming object lacks. The new, readable row
+        // would count as a vote, so the partition is distrusted until it has been refilled.
+        if replaced == ReplacedRow::Unreadable {
+            self.record_lost_row(key)?;
+        }
+
+        index.forget_unless(self.recovery.eligibility.covers(key.token()));
+        let row = QueuedRow { replaced, object, durability, hints: SmallVec::new(), index, cause };
+        self.commit(access, key, row, done)
+    }
+
+    /// Decides whether a merge counts as a client's write, of which watches are told, or as upkeep.
+    fn cause_of_merge(&self, held: &StoredState, incoming: &Object) -> Cause {
+        if let StoredState::Found { object, .. } = held
+            && object.is_document()
+            && self.repeats_expired_document(object, incoming)
+        {
+            return Cause::Upkeep;
+        }
+
+        if incoming.register().is_none() {
+            return Cause::Write;
+        }
+        match held {
+            StoredState::Nothing => Cause::of_register(Appearance::default(), incoming.appearance()),
+            StoredState::Found { object, .. } | StoredState::Head(Head { object, .. }) => {
                 let after = if object.context.covers(&incoming.context) { object } else { incoming };
                 Cause::of_register(object.appearance(), after.appearance())
             }
-            _ => Cause::Write,
+            StoredState::Unreadable => Cause::Write,
         }
+    }
+
+    /// Whether the stored document has expired, and the incoming object has no further write. Such a merge can still
+    /// change the row, because replicas shrink an expired document at different moments and repairs go both ways.
+    /// Watches were told of the expiry long ago.
+    fn repeats_expired_document(&self, document: &Object, incoming: &Object) -> bool {
+        let dropped_until_us = self.dropped_until_us();
+        let in_feed_until_us = self.buckets.unnoted_expiries_us().saturating_sub(1);
+        let reported_until_us = dropped_until_us.min(in_feed_until_us);
+
+        let has_expired = document.siblings.iter().any(|version| version.has_expired(reported_until_us));
+        has_expired && document.context.covers(&incoming.context)
     }
 
     /// Acknowledges an object that is already stored. If the write that stores it is still in the queue, the
-    /// acknowledgement waits for it. Returns `done` if the object may not be on disk, or may not stay.
+    /// acknowledgement waits for that write.
+    ///
+    /// Returns `done` uncalled if the object may be less durable than `durability`, or if its write may have failed.
+    /// The caller must then write the object again.
     pub(super) fn wait_for(
         &self,
         access: &KeyAccess<'_>,
-        queued_write: Option<(u64, Durability)>,
+        queued_write: Option<PendingWrite>,
         durability: Durability,
-        done: WriteCallback,
+        mut done: WriteCallback,
     ) -> Result<MergeOutcome, WriteCallback> {
         let needs_fsync = durability == Durability::Fsync;
-        match queued_write {
-            Some((_, Durability::Interval)) if needs_fsync => Err(done),
-            Some((id, _)) => match access.stripe.join(id, done) {
-                Ok(()) => Ok(MergeOutcome::Pending),
-                // The write has left the queue without a failure (E6).
-                Err(done) if self.engine.generation() == access.session.generation => {
-                    self.wait_for(access, None, durability, done)
-                }
-                Err(done) => Err(done),
-            },
-            None if needs_fsync && !self.writes.sync_progress.all_synced() => Err(done),
-            None => {
-                done(Ok(()));
-                Ok(MergeOutcome::Unchanged)
+
+        if let Some(queued_write) = queued_write {
+            if needs_fsync && queued_write.durability == Durability::Interval {
+                return Err(done);
+            }
+
+            match access.stripe.join(queued_write.id, done) {
+                Ok(()) => return Ok(MergeOutcome::Pending),
+                Err(not_called) => done = not_called,
+            }
+
+            // The write has just left the queue. It has succeeded if the engine's generation is still the same (E6).
+            if self.engine.generation() != access.session.generation {
+                return Err(done);
             }
         }
+
+        // The object is published, but a write with interval durability is published before it is on disk.
+        if needs_fsync && !self.writes.sync_progress.all_synced() {
+            return Err(done);
+        }
+
+        done(Ok(()));
+        Ok(MergeOutcome::Unchanged)
     }
 
+    /// Records on disk that the key's row is lost, so that reads of its partition do not count until a refill.
     pub(super) fn record_lost_row(&self, key: &Key) -> Result<(), StoreError> {
         let serving = self.serving()?;
         let partition = serving.trees.partitions().partition_of(key.token());
@@ -303,74 +397,14 @@ impl StoreCore {
     }
 }
 
-/// What the store needs of the row that a merge replaces.
-struct OldRow {
-    replaced: ReplacedRow,
-    /// `None` unless the whole row was read.
-    envelope: Option<Bytes>,
-    /// `None` if the row is unreadable.
-    entries: Option<IndexEntries>,
-    queued_write: Option<(u64, Durability)>,
-}
-
-impl OldRow {
-    /// Separates the row, which goes to the rules, from the rest.
-    fn take_apart(state: StoredState) -> (Row, Self) {
-        let without_object = |replaced, entries| Self { replaced, envelope: None, entries, queued_write: None };
-        match state {
-            StoredState::Nothing => (Row::Missing, without_object(ReplacedRow::Nothing, Some(IndexEntries::default()))),
-            StoredState::Unreadable => (Row::Unreadable, without_object(ReplacedRow::Unreadable, None)),
-            StoredState::Found { envelope, object, queued_write } => {
-                let (replaced, entries) = (digest_of(&envelope), Some(IndexEntries::of(&object)));
-                (Row::Found(object), Self { replaced, envelope: Some(envelope), entries, queued_write })
+impl UsableSpace {
+    /// The kind of write for which the disk must have room, if it is to store this object.
+    fn needed_for(self, object: &Object) -> AllowedWrites {
+        match self {
+            Self::Copies | Self::Free => {
+                AllowedWrites::for_values(object.siblings.iter().map(|sibling| &sibling.value))
             }
-            StoredState::Head(Head { digest, object, .. }) => {
-                let entries = Some(IndexEntries::of(&object));
-                (Row::Found(object), without_object(ReplacedRow::Digest(digest), entries))
-            }
+            Self::Reserve => AllowedWrites::Nothing,
         }
-    }
-}
-
-/// The stored and the incoming object, merged.
-struct MergedObject {
-    replaced: ReplacedRow,
-    object: Bytes,
-    /// See [`Object::concurrent_with`].
-    concurrent: ConcurrentDots,
-    index: IndexChange,
-    /// Set if everything was already stored. Contains the write that stores it, if that is still in the queue.
-    already_stored: Option<Option<(u64, Durability)>>,
-}
-
-impl MergedObject {
-    /// Whether the merge counts against the room for copies. `needed` tells whether the incoming object is a delete.
-    fn takes_room(&self, needed: AllowedWrites) -> bool {
-        match self.replaced {
-            ReplacedRow::Nothing => true,
-            // The row has its room already.
-            ReplacedRow::Unreadable => false,
-            // A delete frees room, and a move must get past the rows that are here already.
-            ReplacedRow::Digest(_) => needed == AllowedWrites::Everything && self.already_stored.is_none(),
-        }
-    }
-
-    /// `None` if the key has no row afterwards either. `as_sent` returns the envelope that has arrived, if that may be stored.
-    fn new(old: OldRow, merged: Merged, as_sent: impl FnOnce() -> Option<Bytes>) -> Option<Self> {
-        let (object, after, concurrent, already_stored) = match merged {
-            Merged::Missing => return None,
-            Merged::Unchanged { concurrent } => {
-                let entries = old.entries.clone().expect("invariant: only a row that was found has all of an object");
-                let envelope = old.envelope.expect("invariant: a head is used only if the merge replaces its versions");
-                (envelope, entries, concurrent, Some(old.queued_write))
-            }
-            Merged::Replaced { ref row, is_as_sent } => {
-                let envelope = is_as_sent.then(as_sent).flatten().unwrap_or_else(|| row.encode());
-                (envelope, IndexEntries::of(row), None, None)
-            }
-            Merged::Joined { ref row, concurrent } => (row.encode(), IndexEntries::of(row), concurrent, None),
-        };
-        let index = IndexChange { before: old.entries, after };
-        Some(Self { replaced: old.replaced, object, concurrent, index, already_stored })
     }
 }

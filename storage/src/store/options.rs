@@ -1,4 +1,5 @@
-//! Settings of the store.
+//! The store's settings: limits for disk space, the cache and hints. The node reads them from the `disk` section of its
+//! configuration, and passes them to [`Store::open`](super::Store::open).
 
 /// The settings of the store.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

@@ -1,4 +1,7 @@
-//! The parts of the store, which it lends out. Their functions are in the files of their subjects.
+//! Handles that group the store's methods by subject, as in `store.hints().page(…)`.
+//!
+//! A handle only borrows from the [`Store`], so callers create one for each call. This file defines the handles. Their
+//! methods are in the module of each subject, such as `hints.rs` for [`Hints`].
 
 use std::sync::Arc;
 
@@ -22,7 +25,8 @@ pub struct Registers<'a> {
     pub(super) core: &'a Arc<StoreCore>,
 }
 
-/// What every replica of a partition has seen, which lets dead rows go (S7).
+/// The stable contexts: the writes that every replica of a partition has seen. Deleted and expired rows can be reaped
+/// once the stable context covers them (S7).
 pub struct Stability<'a> {
     pub(super) core: &'a Arc<StoreCore>,
 }
@@ -35,10 +39,11 @@ pub struct DiskRecords<'a> {
 
 /// The Merkle trees, which replicas compare.
 pub struct Merkle<'a> {
+    /// `None` until the store serves.
     pub(super) trees: Option<&'a Trees>,
 }
 
-/// Which partitions may lack writes, and the work that finds and mends damage.
+/// The partitions that may lack writes, and the work that finds and repairs damage.
 pub struct Recovery<'a> {
     pub(super) store: &'a Store,
     pub(super) core: &'a Arc<StoreCore>,

@@ -1,9 +1,16 @@
-//! Writes of linearizable buckets: those that this node makes as the leader, and those that another leader sends.
+//! Writes the keys of linearizable buckets, which are called registers.
 //!
-//! The leader [judges](evaluate) a request on its own copy of the key, under the key's lock. It may do so if it wrote that copy in its
-//! present round. Otherwise an earlier leader may have written a later version, so a majority must be asked first: the
-//! first touch of a key in a round.
+//! One replica of a register is its leader for a numbered *round*, which a majority of the replicas has promised to
+//! follow ([`rounds`](super::rounds)). The coordinator drives a request through these calls:
+//!
+//! 1. On the leader, [`Registers::propose`] evaluates a [`Proposal`] and writes the next version ([`leader`]).
+//! 2. On the other replicas, [`Registers::accept`] stores that version. If the request wrote no new version,
+//!    [`Registers::confirm`] checks that they have the present one.
+//! 3. Once a majority has the version, it is *decided*, and the client gets its response.
+//!
+//! This file has the types of these calls, and the side of the other replicas.
 
+mod leader;
 pub(super) mod snapshot;
 mod waiters;
 
@@ -17,21 +24,18 @@ use smallvec::SmallVec;
 
 use super::buckets::generations::Writer;
 use super::directory::disk_space::AllowedWrites;
-use super::facts::Knowledge;
-use super::merge::Space;
+use super::merge::{MergeSource, UsableSpace};
 use super::partitions::merkle::ReplacedRow;
 use super::rounds::{LatestVersions, Leases};
 use super::rows::index::{IndexChange, IndexEntries};
-use super::rows::large_json::Sent;
 use super::scan::IoMode;
-use super::status::add_one;
-use super::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
+use super::write::{Cause, KeyAccess, PendingWrite, QueuedRow, StoredState, digest_of};
 use super::{Change, Registers, Store, StoreCore, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::Durability;
 use crate::versions::row::Sender;
-use crate::versions::row::register::{Kept, Operation, RegisterOutcome, Verdict, evaluate};
-use crate::versions::{ActorId, Dot, Generation, Object, Round};
+use crate::versions::row::register::{Operation, RegisterOutcome};
+use crate::versions::{Dot, Generation, Object, Round};
 
 use waiters::Waiters;
 
@@ -44,8 +48,8 @@ pub struct Proposal {
     pub n: ReplicationFactor,
     /// What to do.
     pub operation: Operation,
-    /// If the request was attempted before: a counter that the key had reached by then. If the attempt has written a version,
-    /// that has a higher one.
+    /// Set if the request was attempted before: a counter that the key had reached by then. If the earlier attempt has
+    /// written a version, that version has a higher counter.
     pub attempted_after: Option<u64>,
 }
 
@@ -56,11 +60,12 @@ pub struct Consulted {
     pub round: Round,
     /// The greatest version, as an envelope. `None` if none of them has the key.
     pub greatest: Option<Bytes>,
-    /// Whether all of them hold the same as this node, which had this digest ([`StoreError::FirstTouch`]).
+    /// Set if all of them hold the same as this node did. Contains the digest from [`StoreError::FirstTouch`], which is
+    /// `None` if this node had no copy.
     pub agree_with: Option<Option<u64>>,
 }
 
-/// The answer to a request, and what must be true before the client may get it.
+/// The leader's response to a request, and what must happen before the client may get it.
 #[derive(Clone, Debug)]
 pub struct Proposed {
     /// The decision.
@@ -69,8 +74,8 @@ pub struct Proposed {
     pub object: Option<Bytes>,
     /// Whether a majority has this version already. Otherwise a majority must accept it first.
     pub is_decided: bool,
-    /// The dot of the version, if an earlier request of this round has written it. Then the other replicas most likely have it, and
-    /// need only [confirm](Registers::confirm) that.
+    /// The dot of the version, if an earlier request of this round has written it. Then the other replicas most likely
+    /// have it, and need only [confirm](Registers::confirm) that.
     pub kept: Option<Dot>,
     /// The round in which to send it.
     pub round: Round,
@@ -87,9 +92,10 @@ impl Proposal {
         self.operation.change()
     }
 
-    /// Even the intent of a check or a delete makes the replicas store the present value again.
+    /// The kind of write for which the disk must have room.
     fn room(&self) -> AllowedWrites {
         match self.operation {
+            // Even the intent of a check or a delete makes the replicas store the present value again.
             Operation::Prepare(_) => AllowedWrites::Everything,
             // These only finish what was admitted before. Refusing them would leave the key unreadable.
             Operation::Read | Operation::Resolve(_) => AllowedWrites::Nothing,
@@ -97,19 +103,26 @@ impl Proposal {
         }
     }
 
+    /// Whether an earlier attempt of this request may have written a version.
+    fn may_have_earlier_attempt(&self) -> bool {
+        let is_retry = self.change().is_some_and(|change| change.attempt.is_repeated);
+        is_retry || (self.operation.writes() && self.attempted_after.is_some())
+    }
+
     fn durability(&self) -> Durability {
         self.change().map_or(Durability::Fsync, |change| change.durability)
     }
 }
 
-/// What the leader has of a key.
-struct Held {
+/// This node's copy of a register.
+struct LocalCopy {
+    /// `None` if the key has no row. The object is then empty.
     envelope: Option<Bytes>,
     object: Object,
-    queued_write: Option<(u64, Durability)>,
+    queued_write: Option<PendingWrite>,
 }
 
-impl Held {
+impl LocalCopy {
     fn of(state: StoredState, generation: Generation) -> Result<Self, StoreError> {
         match state {
             StoredState::Nothing => Ok(Self { envelope: None, object: Object::empty(generation), queued_write: None }),
@@ -124,12 +137,14 @@ impl Held {
         self.envelope.as_ref().map_or(ReplacedRow::Nothing, |envelope| digest_of(envelope))
     }
 
+    /// The round in which the version was written. `None` if there is no version.
     fn round(&self) -> Option<Round> {
         self.object.register().map(|version| Round::of(version.dot))
     }
 }
 
-/// What this node keeps in memory for registers. The promises are kept by partition, in [`Rounds`](super::rounds::Rounds).
+/// What this node keeps in memory for registers. The promises are kept by partition, in
+/// [`Rounds`](super::rounds::Rounds).
 #[derive(Default)]
 pub(super) struct RegisterState {
     leases: Leases,
@@ -160,56 +175,8 @@ impl Store {
 }
 
 impl Registers<'_> {
-    /// Carries out a request as the leader of the key (S8). `consulted` is needed after a [`StoreError::FirstTouch`]. See
-    /// [`update`](crate::store::Store::update) for `planned`, `mode` and `claim`.
-    ///
-    /// # Errors
-    /// [`StoreError::NotLeader`], with the round that this node has promised: first get the promise of a majority, and
-    /// call [`lead`](Self::lead).
-    pub fn propose(
-        &self,
-        proposal: &Proposal,
-        consulted: Option<&Consulted>,
-        planned: Epoch,
-        mode: IoMode,
-        claim: impl FnOnce() -> Option<WriteCallback>,
-    ) -> Result<Proposed, StoreError> {
-        let (core, key) = (self.core, &proposal.key);
-        core.check_space(proposal.room())?;
-        let serving = core.serving()?;
-        let (access, state) = core.admit(key, Writer::Leader(proposal.n), None, planned, mode)?;
-        if let Some(change) = proposal.change() {
-            access.gate.check_author(&change.metadata)?;
-        }
-        access.room.set(proposal.room());
-        core.recovery.troubled.check_json(&access, key, &state, Sent::Change(proposal.change()), mode)?;
-        if !core.recovery.eligibility.covers_bucket(key.token(), || proposal.n.get()) {
-            return Err(StoreError::Distrusted);
-        }
-        let round =
-            serving.rounds.led(serving.rounds.group(key.token(), proposal.n), planned, access.session.generation)?;
-
-        // Each N has its own rounds. After a conversion to another N, fencing tokens would otherwise go back.
-        if round < access.gate.rule.first_round && !mutant("converts to lower rounds") {
-            return Err(StoreError::Outvoted(access.gate.rule.first_round));
-        }
-
-        let held = Held::of(state, access.gate.generation())?;
-        if core.engine.generation() != access.session.generation {
-            // A write has failed since. It may have been the latest version of this key.
-            return Err(StoreError::NotLeader(round));
-        }
-        if held.round() == Some(round) || mutant("judges alone") {
-            return core.decide(access, proposal, round, held, None, claim);
-        }
-        let digest = held.envelope.as_ref().and_then(|envelope| Object::digest(envelope));
-        let consulted = consulted.filter(|consulted| consulted.round == round);
-        let consulted = consulted.ok_or(StoreError::FirstTouch { round, digest })?;
-        core.decide(access, proposal, round, held, Some((consulted, digest)), claim)
-    }
-
-    /// Writes a version that the leader of a round sends, unless a later one is here. See [`update`](crate::store::Store::update) for the
-    /// other arguments.
+    /// Writes a version that the leader of a round sends, unless this node has a later one. See
+    /// [`update`](crate::store::Store::update) for the other arguments.
     ///
     /// # Errors
     /// [`StoreError::NotPromised`]: first call [`promise`](Self::promise).
@@ -225,8 +192,9 @@ impl Registers<'_> {
         mode: IoMode,
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<(), StoreError> {
-        let from = (Sender::Leader { n, round }, Cause::Write, Space::Free);
-        self.core.merge(key, object, None, from, durability, planned, mode, |_| claim()).map(drop)
+        let from = MergeSource { sender: Sender::Leader { n, round }, cause: Cause::Write, space: UsableSpace::Free };
+        self.core.merge(key, object, None, from, durability, planned, mode, |_| claim())?;
+        Ok(())
     }
 
     /// Like [`accept`](Self::accept), even if the free space is below the reserve.
@@ -241,11 +209,14 @@ impl Registers<'_> {
         mode: IoMode,
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<(), StoreError> {
-        let from = (Sender::Leader { n, round }, Cause::Write, Space::Reserve);
-        self.core.merge(key, object, None, from, Durability::Fsync, planned, mode, |_| claim()).map(drop)
+        let from =
+            MergeSource { sender: Sender::Leader { n, round }, cause: Cause::Write, space: UsableSpace::Reserve };
+        self.core.merge(key, object, None, from, Durability::Fsync, planned, mode, |_| claim())?;
+        Ok(())
     }
 
-    /// Like [`accept`](Self::accept), for a version that is here already, or was replaced by a later one.
+    /// Like [`accept`](Self::accept), but the leader sends only the dot. Succeeds if this node already has that version
+    /// or a later one.
     ///
     /// # Errors
     /// [`StoreError::Behind`] if this node lacks the version.
@@ -260,138 +231,54 @@ impl Registers<'_> {
         mode: IoMode,
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<(), StoreError> {
-        let (core, behind) = (self.core, || StoreError::Behind([dot].into_iter().collect()));
+        let core = self.core;
         let (access, state) = core.admit(key, Writer::Leader(n), None, planned, mode)?;
+
         if !mutant("accepts from any leader") {
             core.serving()?.rounds.check_promise(&core.recovery.eligibility, key, n, Round::of(dot))?;
         }
-        let held = Held::of(state, access.gate.generation()).map_err(|_| behind())?;
-        if held.object.register().is_none_or(|version| version.dot.counter < dot.counter) {
+
+        let behind = || StoreError::Behind([dot].into_iter().collect());
+        let Ok(local) = LocalCopy::of(state, access.gate.generation()) else { return Err(behind()) };
+        let has_version = local.object.register().is_some_and(|version| version.dot.counter >= dot.counter);
+        if !has_version {
             return Err(behind());
         }
-        // A copy is less durable than any write of a client.
+
+        // The row may have come with a partition transfer, which is less durable than any write of a client.
         let durability = if core.writes.sync_progress.has_unsynced_copies() { Durability::Fsync } else { durability };
-        core.write_again(access, key, durability, held, claim().ok_or(StoreError::GivenUp)?).map(drop)
+
+        let done = claim().ok_or(StoreError::GivenUp)?;
+        core.make_durable(access, key, durability, local, done)?;
+        Ok(())
     }
 }
 
 impl StoreCore {
-    fn decide(
-        self: &Arc<Self>,
-        access: KeyAccess<'_>,
-        proposal: &Proposal,
-        round: Round,
-        held: Held,
-        first_touch: Option<(&Consulted, Option<u64>)>,
-        claim: impl FnOnce() -> Option<WriteCallback>,
-    ) -> Result<Proposed, StoreError> {
-        let is_latest = first_touch.is_some() || held.round() == Some(round) || mutant("judges alone");
-        assert!(is_latest, "invariant: a leader decides on its own version, or on what a majority has told it (L2)");
-        let mut current = held.object.clone();
-        let (is_time_unknown, now_us) = (self.clock.is_unknown(), self.clock.now_us());
-        if let Some(greatest) = first_touch.and_then(|(consulted, _)| consulted.greatest.as_ref()) {
-            current.merge(Object::decode(greatest)?);
-        }
-        access.gate.check(Writer::Leader(proposal.n), Some(current.generation))?;
-        let mut current = current.into_register();
-        // A partition has changed hands, and its new replicas did not know how far the rounds had come.
-        if let Some(later) = current.register().map(|version| Round::of(version.dot)).filter(|later| *later > round) {
-            return Err(StoreError::Outvoted(later));
-        }
-        let expires = current.register().is_some_and(|version| version.metadata.expires_us != 0);
-        if is_time_unknown && proposal.change().is_some_and(|change| expires || change.ttl.is_some()) {
-            return Err(StoreError::UnknownTime);
-        }
-        let verdict = match proposal.operation.writes() {
-            true => {
-                let knowledge = Knowledge::of(self, &proposal.key)?;
-                let facts = knowledge.facts(access.session, now_us);
-                let verdict = evaluate(&current, &proposal.operation, proposal.attempted_after, &facts);
-                self.registers
-                    .waiters
-                    .arbitrate(proposal, verdict.map_err(|it| self.counters.refused(it))?, || self.clock.steady())
-            }
-            false => Verdict::READ,
-        };
-        let done = claim().ok_or(StoreError::GivenUp)?;
-        // An earlier attempt may be on a minority of the replicas. After this answer it must not come back, so a majority has
-        // to get a later version.
-        let has_competitor = proposal.change().is_some_and(|change| change.attempt.is_repeated)
-            || proposal.operation.writes() && proposal.attempted_after.is_some();
-        let agreed =
-            !has_competitor && first_touch.is_some_and(|(consulted, digest)| consulted.agree_with == Some(digest));
-        let next = match verdict {
-            Verdict::Write(next) => next,
-            Verdict::Keep(kept) if agreed => {
-                done(Ok(()));
-                return Ok(Proposed::decided(kept.outcome, held.envelope, round));
-            }
-            Verdict::Keep(Kept { outcome, .. }) if first_touch.is_none() => {
-                let kept = held.object.register().map(|version| version.dot).filter(|dot| Round::of(*dot) == round);
-                let object = self.write_again(access, &proposal.key, proposal.durability(), held, done)?;
-                return Ok(Proposed { outcome, object: Some(object), is_decided: false, kept, round });
-            }
-            Verdict::Keep(kept) if current.register().is_none() && !has_competitor => {
-                done(Ok(()));
-                return Ok(Proposed::decided(kept.outcome, None, round));
-            }
-            // The version may be one that an earlier leader could not complete. It becomes one of this round.
-            Verdict::Keep(kept) => kept.write_again(&current),
-        };
-        let dot = self.next_dot(proposal, round, &current)?;
-        assert_eq!(Round::of(dot), round, "invariant: a leader writes only in the round that it was promised (S8)");
-        let is_later = current.register().is_none_or(|version| version.dot.counter < dot.counter);
-        assert!(is_later || mutant("writes below reaped registers"), "invariant: the versions of a key ascend (L7)");
-        let outcome = next.write(&mut current, dot);
-        let object = self.write_version(access, proposal, &held, &current, done)?;
-        Ok(Proposed { outcome, object: Some(object), is_decided: false, kept: None, round })
-    }
-
-    /// The dot is above the `current` version even if voters with old disks have given this round to another leader as well.
-    fn next_dot(&self, proposal: &Proposal, round: Round, current: &Object) -> Result<Dot, StoreError> {
-        let (key, serving) = (&proposal.key, self.serving()?);
-        let stable = serving.stable.of(key).seen.highest(ActorId::REGISTER);
-        let above = stable.max(current.register().map_or(0, |version| version.dot.counter));
-        Ok(round.dot(serving.rounds.next(serving.rounds.group(key.token(), proposal.n), round, above)?))
-    }
-
-    /// Replaces what is held here by the object, and returns its envelope.
-    fn write_version(
-        self: &Arc<Self>,
-        access: KeyAccess<'_>,
-        proposal: &Proposal,
-        held: &Held,
-        object: &Object,
-        done: WriteCallback,
-    ) -> Result<Bytes, StoreError> {
-        let (key, replaced, before) = (&proposal.key, held.replaced(), IndexEntries::of(&held.object));
-        let mut index = IndexChange { before: Some(before), after: IndexEntries::of(object) };
-        index.forget_unless(self.recovery.eligibility.covers(key.token()));
-        let cause = Cause::of_register(held.object.appearance(), object.appearance());
-        let (object, durability) = (object.encode(), proposal.durability());
-        let row = QueuedRow { replaced, object: object.clone(), durability, hints: SmallVec::new(), index, cause };
-        self.commit(access, key, row, done)?;
-        add_one(&self.counters.updates);
-        Ok(object)
-    }
-
-    /// Calls `done` once the version that is held here is durable.
-    fn write_again(
+    /// Calls `done` once the local copy is durable, and returns its envelope. If waiting is not enough, the copy is
+    /// written again.
+    fn make_durable(
         self: &Arc<Self>,
         access: KeyAccess<'_>,
         key: &Key,
         durability: Durability,
-        held: Held,
+        local: LocalCopy,
         done: WriteCallback,
     ) -> Result<Bytes, StoreError> {
-        let Some(object) = held.envelope.clone() else { return Err(StoreError::NotLeader(Round(0))) };
-        if let Err(done) = self.wait_for(&access, held.queued_write, durability, done) {
-            let entries = IndexEntries::of(&held.object);
-            let index = IndexChange { before: Some(entries.clone()), after: entries };
-            let (replaced, hints) = (held.replaced(), SmallVec::new());
-            let row = QueuedRow { replaced, object: object.clone(), durability, hints, index, cause: Cause::Upkeep };
+        let Some(envelope) = local.envelope.clone() else { return Err(StoreError::NotLeader(Round(0))) };
+
+        if let Err(done) = self.wait_for(&access, local.queued_write, durability, done) {
+            let entries = IndexEntries::of(&local.object);
+            let row = QueuedRow {
+                replaced: local.replaced(),
+                object: envelope.clone(),
+                durability,
+                hints: SmallVec::new(),
+                index: IndexChange { before: Some(entries.clone()), after: entries },
+                cause: Cause::Upkeep,
+            };
             self.commit(access, key, row, done)?;
         }
-        Ok(object)
+        Ok(envelope)
     }
 }

@@ -1,9 +1,15 @@
-//! Rounds: what this node has promised to the leaders of linearizable buckets, and which keys it leads itself (S8).
+//! Keeps this node's promises to the leaders of linearizable buckets, and tracks which keys it leads itself (S8).
 //!
-//! Keys of one partition in buckets with the same N have the same replicas, so they share a leader: a [`Group`]. A replica
-//! that promises a round takes no version from a lower one any more. That is a fence, like those of
-//! [`fence`](super::partitions::fence): it is raised first, then the writes that had entered before are waited for. Otherwise a
-//! version from an earlier leader could reach the disk after the new leader has looked at it.
+//! Keys of one partition in buckets with the same N have the same replicas, so they share a leader: they are a
+//! [`Group`]. A leader's term is a numbered *round*, like a ballot in Paxos. A node becomes the leader when a majority
+//! of the replicas has [promised](Registers::promise) it a round. A version's counter consists of its round and a
+//! *sequence* number within that round.
+//!
+//! A replica that has promised a round accepts no more versions from lower rounds. The promise works like a
+//! [fence](super::partitions::fence): it is raised first, and then the writes that were already in flight are waited
+//! for. Otherwise a version from an earlier leader could reach the disk after the new leader has read the key.
+//!
+//! Promises are stored on disk, in one row for each partition. Everything else here is in memory only.
 
 mod latest;
 mod leases;
@@ -20,20 +26,23 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::recovery::read_eligibility::ReadEligibility;
 use super::{EarlierWrites, Registers, StoreError, WriteCallback};
 use crate::Key;
-use crate::engine::{Batch, Durability, Engine, EngineError, Keyspace, Write};
+use crate::engine::{Batch, Durability, Engine, Keyspace, Write};
 use crate::versions::{ActorId, Dot, Round};
-use leases::Granted;
+use leases::GrantedLeases;
 
 pub(super) use latest::LatestVersions;
 pub use leases::LEASE;
 pub(super) use leases::Leases;
 
-/// The beginning of the rows in [`Keyspace::Meta`] that hold the promised rounds of a partition, one for each N. The
-/// partition follows.
-const ROW: &[u8] = b"rounds/";
+/// The prefix of the rows in [`Keyspace::Meta`] that hold a partition's promised rounds, one for each N. The partition
+/// follows the prefix.
+const ROW_PREFIX: &[u8] = b"rounds/";
+/// The size of the random sequence number with which a leader begins its round.
+const FIRST_SEQUENCE_BITS: u32 = 31;
 /// The number of values that N can have.
 const N_VALUES: usize = ReplicationFactor::MAX as usize;
-/// The pause before [`Registers::promise`] looks again. Most writes take longer than this, because they wait for an fsync.
+/// How long a caller of [`Registers::promise`] pauses before it checks again whether the earlier writes are done. Most
+/// writes take longer than this, because they wait for an fsync.
 pub const PROMISE_PAUSE: Duration = Duration::from_millis(1);
 
 /// Keys that share a leader: those of one partition in buckets with the same N.
@@ -50,7 +59,7 @@ pub struct Group {
 pub enum Candidacy {
     /// A node that wants to lead the round. Each round is promised to one node only.
     New,
-    /// The leader of the round, which a majority has promised it. This replica was not among them.
+    /// The leader of the round. A majority has already promised it the round, but this replica was not among them.
     Elected,
     /// A node that was refilled, and needs the promises of all replicas before its votes count again.
     Refilled,
@@ -65,32 +74,36 @@ struct GroupRounds {
     settled: Round,
     /// No new version gets a counter up to this one ([`Registers::seal`]).
     sealed: u64,
-    leading: Option<Leading>,
+    /// Set if this node has become the leader. It is outdated once a later round is promised.
+    leading: Option<Leadership>,
     /// The other node that has acted as the leader of the highest round. A restart forgets it.
     leader: Option<(Round, NodeId)>,
-    granted: Granted,
+    granted: GrantedLeases,
 }
 
 impl GroupRounds {
-    /// Returns whether this node follows exactly this round, so that what it holds is a vote for its leader.
-    fn follows(&self, round: Round) -> Result<(), StoreError> {
-        match self.promised {
-            promised if promised > round => Err(StoreError::Outvoted(promised)),
-            promised if promised < round || self.settled < round => Err(StoreError::NotPromised),
-            _ => Ok(()),
+    /// Succeeds if this node has promised exactly this round, and all versions from earlier rounds are on disk. Only
+    /// then is what it holds a vote for the round's leader.
+    fn check_follows(&self, round: Round) -> Result<(), StoreError> {
+        if self.promised > round {
+            return Err(StoreError::Outvoted(self.promised));
         }
+        if self.promised < round || self.settled < round {
+            return Err(StoreError::NotPromised);
+        }
+        Ok(())
     }
 }
 
 /// The round in which this node leads a group.
 #[derive(Clone, Copy, Debug)]
-struct Leading {
+struct Leadership {
     round: Round,
     /// The epoch of the replicas that have promised the round.
     planned: Epoch,
     /// The engine's generation. After a failed write, other replicas may have a version of this round that is not here.
     generation: u64,
-    /// The number of the last version.
+    /// The sequence number of the last version.
     sequence: u32,
     /// When its lease ends.
     leased_until: Duration,
@@ -100,43 +113,46 @@ struct Leading {
 #[derive(Debug)]
 pub(super) struct Rounds {
     partitions: PartitionCount,
+    /// For each partition, the groups in the order of their N.
     groups: Box<[Mutex<[GroupRounds; N_VALUES]>]>,
 }
 
 impl Rounds {
-    /// Loads what was promised. Also returns the partitions whose promises cannot be read. This node must not vote there
-    /// before it has asked the other replicas. `now`: the time on the [steady](Store::steady) clock.
+    /// Loads what was promised. Also returns the partitions whose promises cannot be read. This node must not vote
+    /// there before it has asked the other replicas. `now`: the time on the [steady](Store::steady) clock.
     pub(super) fn load(engine: &dyn Engine, partitions: PartitionCount, now: Duration) -> (Self, Vec<PartitionId>) {
         let mut forgotten = Vec::new();
-        let load = |partition| {
-            let mut groups = [GroupRounds::default(); N_VALUES];
-            let row = engine.get(Keyspace::Meta, &row_of(PartitionId(partition)));
-            let row = row.unwrap_or_else(|_| {
-                forgotten.push(PartitionId(partition));
-                None
-            });
-            for (group, round) in groups.iter_mut().zip(row.iter().flat_map(|row| row.as_chunks().0)) {
-                group.promised = Round(u32::from_le_bytes(*round));
-            }
-            groups.iter_mut().for_each(|group| group.granted.forget(now));
-            Mutex::new(groups)
-        };
-        let groups = (0..partitions.get()).map(load).collect();
-        (Self { partitions, groups }, forgotten)
+        let mut groups = Vec::with_capacity(usize::from(partitions.get()));
+        for partition in (0..partitions.get()).map(PartitionId) {
+            let row = match engine.get(Keyspace::Meta, &row_of(partition)) {
+                Ok(row) => row.unwrap_or_default(),
+                Err(_) => {
+                    forgotten.push(partition);
+                    Bytes::new()
+                }
+            };
+            groups.push(Mutex::new(groups_after_start(&row, now)));
+        }
+
+        (Self { partitions, groups: groups.into() }, forgotten)
     }
 
     /// The first token of a group that another node has named. Fails if there is no such partition.
     fn token(&self, group: Group) -> Result<Token, StoreError> {
-        let exists = group.partition.0 < self.partitions.get();
-        exists.then(|| self.partitions.tokens(group.partition).0).ok_or(StoreError::Moved)
+        if group.partition.0 >= self.partitions.get() {
+            return Err(StoreError::Moved);
+        }
+
+        let (first, _) = self.partitions.tokens(group.partition);
+        Ok(first)
     }
 
-    fn of(&self, partition: PartitionId) -> MutexGuard<'_, [GroupRounds; N_VALUES]> {
+    fn lock(&self, partition: PartitionId) -> MutexGuard<'_, [GroupRounds; N_VALUES]> {
         self.groups[usize::from(partition.0)].lock()
     }
 
     fn get(&self, group: Group) -> GroupRounds {
-        self.of(group.partition)[place(group)]
+        self.lock(group.partition)[index_of(group)]
     }
 
     /// The group of a key.
@@ -144,45 +160,51 @@ impl Rounds {
         Group { partition: self.partitions.partition_of(token), n }
     }
 
-    /// Returns whether a version that the leader of this round sends may be written. Call it after the write was counted
-    /// as in flight.
-    pub(super) fn check(&self, group: Group, round: Round) -> Result<(), StoreError> {
-        match self.get(group).promised {
-            promised if promised > round => Err(StoreError::Outvoted(promised)),
-            promised if promised < round => Err(StoreError::NotPromised),
-            _ => Ok(()),
-        }
-    }
-
-    /// The round in which this node leads the group, for a request that was planned with this epoch. Call it after the
-    /// write was counted as in flight.
-    pub(super) fn led(&self, group: Group, planned: Epoch, generation: u64) -> Result<Round, StoreError> {
+    /// The round in which this node leads the group, for a request that was planned with this epoch. `generation` is
+    /// the engine's. Call it after the write was counted as in flight, so that a later promise waits for the write.
+    pub(super) fn led_round(&self, group: Group, planned: Epoch, generation: u64) -> Result<Round, StoreError> {
         let GroupRounds { promised, leading, .. } = self.get(group);
-        let is_valid = |leading: &Leading| {
-            leading.round == promised && leading.planned == planned && leading.generation == generation
-        };
-        leading.filter(is_valid).map(|leading| leading.round).ok_or(StoreError::NotLeader(promised))
+        let Some(leading) = leading else { return Err(StoreError::NotLeader(promised)) };
+
+        // The leadership ends with the promise of a later round, with another topology, or with a failed write.
+        if leading.round != promised || leading.planned != planned || leading.generation != generation {
+            return Err(StoreError::NotLeader(promised));
+        }
+        Ok(leading.round)
     }
 
-    /// The number of the next version in this round. Call it with the key locked, so that a later version of the key has a
-    /// higher number. `stable`: the highest counter of a register that the stable context covers.
-    pub(super) fn next(&self, group: Group, round: Round, stable: u64) -> Result<u32, StoreError> {
-        let rounds = &mut self.of(group.partition)[place(group)];
-        let sealed = if mutant("writes below reaped registers") { 0 } else { rounds.sealed.max(stable) };
-        let sealed_in_round = u32::try_from(sealed.saturating_sub(round.dot(0).counter));
-        let sealed_in_round = sealed_in_round.map_err(|_| StoreError::Outvoted(round_of(sealed)))?;
-        let next = rounds.leading.as_mut().filter(|leading| leading.round == round).and_then(|leading| {
-            leading.sequence = leading.sequence.max(sealed_in_round).checked_add(1)?;
-            Some(leading.sequence)
-        });
-        next.ok_or(StoreError::NotLeader(round))
+    /// Takes the sequence number for the next version in this round. The version's counter will be higher than `above`
+    /// and than the [sealed](Registers::seal) counter. Call it with the key locked, so that a later version of the key
+    /// has a higher number.
+    pub(super) fn next_sequence(&self, group: Group, round: Round, above: u64) -> Result<u32, StoreError> {
+        let rounds = &mut self.lock(group.partition)[index_of(group)];
+
+        let mut counter_floor = rounds.sealed.max(above);
+        if mutant("writes below reaped registers") {
+            counter_floor = 0;
+        }
+
+        // If the floor does not fit into a sequence number of this round, it belongs to a later round.
+        let round_start = round.dot(0).counter;
+        let Ok(sequence_floor) = u32::try_from(counter_floor.saturating_sub(round_start)) else {
+            return Err(StoreError::Outvoted(round_of(counter_floor)));
+        };
+
+        let leading = match &mut rounds.leading {
+            Some(leading) if leading.round == round => leading,
+            _ => return Err(StoreError::NotLeader(round)),
+        };
+
+        // A leader that has used up the numbers of its round has to be elected again.
+        leading.sequence = leading.sequence.max(sequence_floor).checked_add(1).ok_or(StoreError::NotLeader(round))?;
+        Ok(leading.sequence)
     }
 
     /// Writes all promises again, because their rows are damaged. Waits until they are on disk.
     pub(super) fn write_all_promises(&self, engine: &dyn Engine) -> Result<(), StoreError> {
         let (sender, written) = std::sync::mpsc::channel();
         for partition in (0..self.partitions.get()).map(PartitionId) {
-            let groups = self.of(partition);
+            let groups = self.lock(partition);
             if groups.iter().any(|group| group.promised > Round(0)) {
                 let sender = sender.clone();
                 // The receiver is gone if an earlier row has failed.
@@ -190,11 +212,17 @@ impl Rounds {
                 write_promises(engine, partition, &groups, done)?;
             }
         }
+
+        // The channel ends once every callback has run and has dropped its sender.
         drop(sender);
-        Ok(written.into_iter().collect::<Result<(), EngineError>>()?)
+        for result in written {
+            result?;
+        }
+        Ok(())
     }
 
-    /// Returns an error unless this node has promised the round of a leader that sends a version.
+    /// Returns an error unless a version that the leader of this round sends may be written. Call it after the write
+    /// was counted as in flight, so that a later promise waits for the write.
     pub(super) fn check_promise(
         &self,
         eligibility: &ReadEligibility,
@@ -205,15 +233,41 @@ impl Rounds {
         if !eligibility.covers_bucket(key.token(), || n.get()) {
             return Err(StoreError::Distrusted);
         }
-        self.check(self.group(key.token(), n), round)
+
+        let promised = self.get(self.group(key.token(), n)).promised;
+        if promised > round {
+            return Err(StoreError::Outvoted(promised));
+        }
+        if promised < round {
+            return Err(StoreError::NotPromised);
+        }
+        Ok(())
     }
 }
 
+/// The state of a partition's groups after a start. `row` has their stored promises, and is empty if there are none.
+fn groups_after_start(row: &[u8], now: Duration) -> [GroupRounds; N_VALUES] {
+    let mut groups = [GroupRounds::default(); N_VALUES];
+
+    let (promises, _) = row.as_chunks();
+    for (group, round) in groups.iter_mut().zip(promises) {
+        group.promised = Round(u32::from_le_bytes(*round));
+    }
+
+    // Leases are not stored, and the previous process may have granted some.
+    for group in &mut groups {
+        group.granted.assume_unknown_lease(now);
+    }
+    groups
+}
+
+/// The round to which a register's counter belongs.
 fn round_of(counter: u64) -> Round {
     Round::of(Dot { actor: ActorId::REGISTER, counter })
 }
 
-fn place(group: Group) -> usize {
+/// The index of a group among the groups of its partition.
+fn index_of(group: Group) -> usize {
     usize::from(group.n.get()) - 1
 }
 
@@ -223,7 +277,7 @@ fn promises_row(partition: PartitionId, groups: &[GroupRounds; N_VALUES]) -> Bat
 }
 
 fn row_of(partition: PartitionId) -> Bytes {
-    [ROW, &partition.0.to_be_bytes()].concat().into()
+    [ROW_PREFIX, &partition.0.to_be_bytes()].concat().into()
 }
 
 impl Registers<'_> {
@@ -241,12 +295,12 @@ impl Registers<'_> {
     /// called with success, and all returned writes [are done](crate::store::Store::are_done). Then call
     /// [`note_promise`](Self::note_promise). Never waits.
     ///
-    /// A node that may have forgotten promises makes new ones only to other nodes that were refilled. Another leader could
-    /// get a round from it that it has promised before.
+    /// A node that may have forgotten its promises makes none to a [new](Candidacy::New) candidate. It could otherwise
+    /// promise the same round to a second leader.
     ///
     /// # Errors
-    /// [`StoreError::Outvoted`] with the higher round that was promised. [`StoreError::Leased`]: ask again when the lease has
-    /// ended. After any error, `done` is not called.
+    /// [`StoreError::Outvoted`] with the higher round that was promised. [`StoreError::Leased`]: ask again when the
+    /// lease has ended. After any error, `done` is not called.
     pub fn promise(
         &self,
         group: Group,
@@ -257,119 +311,149 @@ impl Registers<'_> {
     ) -> Result<EarlierWrites, StoreError> {
         let serving = self.core.serving()?;
         let token = serving.rounds.token(group)?;
-        // Counted, so that a new replica of the partition takes this promise over.
-        let accepts = || self.core.accepts_write(token, planned);
-        let entered = self.core.writes.in_flight.enter(accepts).ok_or(StoreError::Moved)?;
+
+        // The promise counts as a write in flight, so that a new replica of the partition takes it over.
+        let passes_fence = || self.core.accepts_write(token, planned);
+        let entered = self.core.writes.in_flight.enter(passes_fence).ok_or(StoreError::Moved)?;
         if candidacy == Candidacy::New && !self.core.recovery.eligibility.covers_bucket(token, || group.n.get()) {
             return Err(StoreError::Distrusted);
         }
-        let mut groups = serving.rounds.of(group.partition);
-        let promised = groups[place(group)].promised;
-        if round < promised || (round == promised && candidacy != Candidacy::Elected) {
-            return Err(StoreError::Outvoted(promised));
+
+        let mut groups = serving.rounds.lock(group.partition);
+        let rounds = &mut groups[index_of(group)];
+        if round < rounds.promised {
+            return Err(StoreError::Outvoted(rounds.promised));
         }
+
+        // A candidate needs a round that was not promised yet, and has to wait for the present leader's lease to end. A
+        // leader that is already elected has passed both checks on a majority.
         if candidacy != Candidacy::Elected {
-            self.leases.check(group, &mut groups[place(group)].granted, self.core.clock.steady())?;
+            if round == rounds.promised {
+                return Err(StoreError::Outvoted(rounds.promised));
+            }
+            self.leases.check_none_granted(group, &mut rounds.granted, self.core.clock.steady())?;
         }
-        groups[place(group)].promised = round;
+
+        rounds.promised = round;
         write_promises(&*self.core.engine, group.partition, &groups, done)?;
-        drop((groups, entered));
+
+        drop(groups);
+        drop(entered);
         Ok(self.core.writes.in_flight.earlier())
     }
 
-    /// Notes that another node acts as the leader of a round (L7).
+    /// Notes that another node acts as the leader of a round. Replicas with old disks can elect two leaders for one
+    /// round, and this node must follow only one of them (L7).
     ///
     /// # Errors
-    /// [`StoreError::Outvoted`] if the round has a different leader. It names the next round, so that the node holds an election.
+    /// [`StoreError::Outvoted`] if the round has a different leader. It names the next round, so that the node holds an
+    /// election.
     pub fn note_leader(&self, group: Group, round: Round, node: NodeId) -> Result<(), StoreError> {
         let serving = self.core.serving()?;
         serving.rounds.token(group)?;
-        let rounds = &mut serving.rounds.of(group.partition)[place(group)];
-        let has_competitor = rounds.leading.is_some_and(|own| own.round == round)
-            || rounds.leader.is_some_and(|(led, leader)| led == round && leader != node);
-        if has_competitor {
+        let rounds = &mut serving.rounds.lock(group.partition)[index_of(group)];
+
+        let leads_itself = rounds.leading.is_some_and(|own| own.round == round);
+        let follows_another = rounds.leader.is_some_and(|(led, leader)| led == round && leader != node);
+        if leads_itself || follows_another {
             reached("second leaders of a round");
-            return Err(StoreError::Outvoted(rounds.promised.max(Round(round.0.saturating_add(1)))));
+            let next_round = Round(round.0.saturating_add(1));
+            return Err(StoreError::Outvoted(rounds.promised.max(next_round)));
         }
+
         rounds.leader = rounds.leader.max(Some((round, node)));
         Ok(())
     }
 
     /// The rounds that this node has promised in a partition, one for each N.
     pub fn promises(&self, partition: PartitionId) -> Vec<Round> {
-        let groups = self.core.serving.get().map(|serving| *serving.rounds.of(partition));
-        groups.iter().flatten().map(|group| group.promised).collect()
+        let Some(serving) = self.core.serving.get() else { return Vec::new() };
+        let groups = *serving.rounds.lock(partition);
+        groups.iter().map(|group| group.promised).collect()
     }
 
-    /// Makes the promises of a replica whose place this node takes. They are on disk after the next [`sync`](crate::store::Store::sync),
-    /// if the [`generation`](crate::store::Store::generation) is still the same.
+    /// Adopts the promises of a replica that this node replaces. They are on disk after the next
+    /// [`sync`](crate::store::Store::sync), if the [`generation`](crate::store::Store::generation) is still the same.
     pub fn take_over_promises(&self, partition: PartitionId, rounds: &[Round]) -> Result<(), StoreError> {
-        let mut groups = self.core.serving()?.rounds.of(partition);
+        let mut groups = self.core.serving()?.rounds.lock(partition);
         for (group, round) in groups.iter_mut().zip(rounds) {
             group.promised = group.promised.max(*round);
-            group.granted.forget(self.core.clock.steady());
+            group.granted.assume_unknown_lease(self.core.clock.steady());
         }
+
         let engine = &self.core.engine;
         Ok(engine.submit_copy(engine.generation(), promises_row(partition, &groups), Box::new(|_| {}))?)
     }
 
-    /// Lets no new version in the partition get a counter up to this one, so that a stable context may cover it. A leader of
-    /// its round goes on above it, and those of lower rounds are outvoted. That is durable once the
-    /// [earlier writes](crate::store::Store::earlier_writes) are done, if this node still has the same storage instance.
+    /// Ensures that no new version in the partition gets a counter up to this one, so that a stable context may cover
+    /// the counter. A leader of the counter's round continues above it, and leaders of lower rounds are outvoted.
+    ///
+    /// The seal is durable once the [earlier writes](crate::store::Store::earlier_writes) are done, if this node still
+    /// has the same storage instance.
     pub fn seal(&self, partition: PartitionId, counter: u64) -> Result<(), StoreError> {
-        let mut groups = self.core.serving()?.rounds.of(partition);
+        let mut groups = self.core.serving()?.rounds.lock(partition);
         for group in groups.iter_mut() {
-            (group.promised, group.sealed) = (group.promised.max(round_of(counter)), group.sealed.max(counter));
+            group.promised = group.promised.max(round_of(counter));
+            group.sealed = group.sealed.max(counter);
         }
-        let (turn, core) = (self.core.writes.in_flight.begin(), self.core.clone());
-        let written = write_promises(
-            &*self.core.engine,
-            partition,
-            &groups,
-            Box::new(move |_| core.writes.in_flight.leave(turn)),
-        );
-        written.inspect_err(|_| self.core.writes.in_flight.leave(turn))
+
+        let period = self.core.writes.in_flight.begin();
+        let core = self.core.clone();
+        let done = Box::new(move |_| core.writes.in_flight.leave(period));
+
+        let submitted = write_promises(&*self.core.engine, partition, &groups, done);
+        if submitted.is_err() {
+            self.core.writes.in_flight.leave(period);
+        }
+        submitted
     }
 
     /// Notes that a promise has been made: everything from lower rounds is on disk.
     pub fn note_promise(&self, group: Group, round: Round) {
         if let Some(serving) = self.core.serving.get() {
-            let settled = &mut serving.rounds.of(group.partition)[place(group)].settled;
+            let settled = &mut serving.rounds.lock(group.partition)[index_of(group)].settled;
             *settled = round.max(*settled);
         }
     }
 
-    /// Returns whether this node has promised exactly this round, so that what it holds is a vote for its leader. Call it
-    /// after the value was read.
+    /// Succeeds if this node has promised exactly this round, so that what it holds is a vote for the round's leader.
+    /// Call it after the value was read.
     pub fn has_promised(&self, group: Group, round: Round) -> Result<(), StoreError> {
-        self.core.serving()?.rounds.get(group).follows(round)
+        self.core.serving()?.rounds.get(group).check_follows(round)
     }
 
     /// The round in which this node leads the group, for requests that are planned with this epoch.
     pub fn leads(&self, group: Group, planned: Epoch) -> Option<Round> {
         let generation = self.core.dots.session(&*self.core.engine).generation;
-        self.core.serving.get()?.rounds.led(group, planned, generation).ok()
+        self.core.serving.get()?.rounds.led_round(group, planned, generation).ok()
     }
 
     /// Makes this node the leader of a round that a majority has promised it. `planned`: the epoch of these replicas.
     ///
-    /// Its versions begin at a random number below 2³¹. Rounds repeat in a cluster that was restored from a backup or from
-    /// snapshots, and an ETag from before must not match there.
+    /// The sequence numbers begin at a random number below 2³¹. Rounds repeat in a cluster that was restored from a
+    /// backup or from snapshots, and an ETag from before the restore must not match a new version.
     pub fn lead(&self, group: Group, round: Round, planned: Epoch) {
         let Some(serving) = self.core.serving.get() else { return };
-        let (session, now_us) = (self.core.dots.session(&*self.core.engine), self.core.clock.now_us());
-        let (generation, sequence) =
-            (session.generation, (xxh3_64_with_seed(&now_us.to_le_bytes(), session.actor.0) >> 33) as u32);
-        let sequence = if mutant("begins each round at zero") { 0 } else { sequence };
-        let rounds = &mut serving.rounds.of(group.partition)[place(group)];
+        let session = self.core.dots.session(&*self.core.engine);
+        let now_us = self.core.clock.now_us();
+
+        let random = xxh3_64_with_seed(&now_us.to_le_bytes(), session.actor.0);
+        let mut sequence = (random >> (u64::BITS - FIRST_SEQUENCE_BITS)) as u32;
+        if mutant("begins each round at zero") {
+            sequence = 0;
+        }
+
+        // This node may have promised a later round during the election.
+        let rounds = &mut serving.rounds.lock(group.partition)[index_of(group)];
         if rounds.promised == round {
-            let leased_until = Duration::ZERO;
-            rounds.leading = Some(Leading { round, planned, generation, sequence, leased_until });
+            let generation = session.generation;
+            rounds.leading = Some(Leadership { round, planned, generation, sequence, leased_until: Duration::ZERO });
         }
     }
 }
 
-/// The caller holds the lock of the groups, so that the engine gets the rows in their order.
+/// Queues the row with a partition's promises. The caller holds the lock of the groups, so that the engine gets the
+/// rows in the order in which the promises were made.
 fn write_promises(
     engine: &dyn Engine,
     partition: PartitionId,

@@ -1,4 +1,8 @@
-//! What each read and write of a row passes through: locks, dots, indexes, the cache, and the count of writes in flight.
+//! The parts that reads and writes of rows share: the locks of keys, the source of dots, the clocks, the entries that
+//! are stored beside each row, the cache of recent values, and the count of writes in flight.
+//!
+//! Each submodule has one of these parts. [`WritePath`] holds those that every write passes through, and decides
+//! whether the disk has room for a write.
 
 pub(super) mod clock;
 pub(super) mod heads;
@@ -61,7 +65,8 @@ impl WritePath {
         self.observer.get()
     }
 
-    /// Whether the disk has room for a write that needs this much.
+    /// Whether the disk has room for this kind of write. New values must leave a *reserve* of free space, which deletes
+    /// may use.
     pub(super) fn has_room(&self, engine: &dyn Engine, needed: AllowedWrites) -> bool {
         let is_allowed = self.guard.allowed() >= needed;
         match needed {
@@ -71,8 +76,8 @@ impl WritePath {
         }
     }
 
-    /// The default reserve exists only for the engine, which knows best how much of it deletes may take. A larger one is meant
-    /// for other programs too.
+    /// The default reserve exists only for the engine, so the engine decides how much of it deletes may take. If the
+    /// operator has set a larger reserve, it is meant for other programs too, and deletes must not use it up.
     fn lets_deletes_use_whole_reserve(&self, engine: &dyn Engine) -> bool {
         engine.has_room_for_deletes() && self.guard.reserve_bytes() <= self.guard.share_bytes()
     }

@@ -1,4 +1,8 @@
-//! Reads of single keys, and of pages of rows for anti-entropy.
+//! Reads single keys for requests, and pages of rows for anti-entropy.
+//!
+//! Reads see only *published* rows, whose writes have left the engine's queue. A read of a key looks in the cache of
+//! recent values, and then in the engine. The result is a vote in a quorum only if this node can vouch for it: if the
+//! row is damaged, or the partition may lack acknowledged writes, the key is [`Stored::Unknown`], never missing (S3).
 
 use std::convert::Infallible;
 
@@ -13,7 +17,8 @@ use crate::versions::{Generation, Object};
 
 /// The number of rows per scan of the engine.
 const ROWS_AT_ONCE: usize = 256;
-/// A larger envelope enters the cache without a copy, because it is nearly all of its block.
+/// An envelope up to this size is copied into the cache, so that it does not keep its whole table block in memory. A
+/// larger one is nearly all of its block, and needs no copy.
 const COPIED_BYTES_MAX: usize = 1 << 20;
 
 /// Where a call may read.
@@ -39,7 +44,8 @@ pub struct ScanPage {
     pub damaged: usize,
 }
 
-/// The range of rows between two tokens, both inclusive, that follow `after`.
+/// The row keys between two tokens, both inclusive, that follow `after`: the first key, and the exclusive end. The end
+/// is `None` at the end of the ring.
 pub(super) fn bounds(first: Token, last: Token, after: Option<&[u8]>) -> (Vec<u8>, Option<Vec<u8>>) {
     let from = match after {
         Some(after) => [after, &[0]].concat(),
@@ -51,7 +57,9 @@ pub(super) fn bounds(first: Token, last: Token, after: Option<&[u8]>) -> (Vec<u8
 
 impl StoreCore {
     /// Reads a key. A row that cannot be read, or that may be older than an acknowledged write, is unknown (S3).
+    /// Returns `None` only if the disk has to be read and `mode` does not allow it.
     pub(super) fn read(&self, key: &Key, mode: IoMode) -> Option<Stored> {
+        // This look-up never uses a summary, which `Infallible` tells the compiler.
         let look_up = || self.row(key, mode).map(Found::<Infallible, _>::Row);
         let Found::Row(stored) = self.read_cached(key, look_up)?;
         Some(stored)
@@ -65,34 +73,44 @@ impl StoreCore {
     ) -> Option<Found<T>> {
         tracing::trace!(target: "rondo::step", "read {key:?}");
         if let Some(envelope) = self.writes.value_cache.get(key.row()) {
-            return Some(Found::Row(self.counted(key, Stored::Found(envelope))));
+            return Some(Found::Row(self.as_vote(key, Stored::Found(envelope))));
         }
 
-        let moment = self.writes.value_cache.is_enabled().then(|| self.writes.stripes.version(key.token())).flatten();
-        let found = match look_up()? {
-            Found::InSummary(answer) => return Some(Found::InSummary(answer)),
+        // The row may be cached only if no write of its stripe is queued during the read. Otherwise it could replace a
+        // newer value in the cache.
+        let stripe_version =
+            if self.writes.value_cache.is_enabled() { self.writes.stripes.version(key.token()) } else { None };
+
+        let stored = match look_up()? {
+            Found::InSummary(result) => return Some(Found::InSummary(result)),
             Found::Row(row) => self.verified(row),
         };
 
-        if let (Some(moment), Stored::Found(envelope)) = (moment, &found) {
-            // Copies, because the row may be a slice of a network buffer, and the envelope a slice of a table block.
+        if let Some(stripe_version) = stripe_version
+            && let Stored::Found(envelope) = &stored
+        {
+            // The key may be a slice of a network buffer, and the envelope a slice of a table block.
             let row = Bytes::copy_from_slice(key.row());
             let copy =
                 if envelope.len() > COPIED_BYTES_MAX { envelope.clone() } else { Bytes::copy_from_slice(envelope) };
-            self.writes.stripes.if_unchanged(key.token(), moment, || self.writes.value_cache.put(row, copy));
+            self.writes.stripes.if_unchanged(key.token(), stripe_version, || self.writes.value_cache.put(row, copy));
         }
-        Some(Found::Row(self.counted(key, found)))
+
+        Some(Found::Row(self.as_vote(key, stored)))
     }
 
     /// Like [`read`](Self::read), for calls that read many keys once. It bypasses the cache, so that frequently read
     /// values stay there.
     pub(super) fn read_uncached(&self, key: &Key) -> Stored {
-        self.row(key, IoMode::Blocking).map_or(Stored::Unknown(None), |row| self.stored_as(key, row))
+        match self.row(key, IoMode::Blocking) {
+            Some(row) => self.stored_as(key, row),
+            None => Stored::Unknown(None),
+        }
     }
 
     /// What a row from the engine counts as in a request.
     pub(super) fn stored_as(&self, key: &Key, row: EngineRow) -> Stored {
-        self.counted(key, self.verified(row))
+        self.as_vote(key, self.verified(row))
     }
 
     /// False if this node may lack acknowledged writes of the key (S3).
@@ -112,13 +130,19 @@ impl StoreCore {
         }
     }
 
-    fn counted(&self, key: &Key, found: Stored) -> Stored {
-        let bucket = key.bucket();
-        let has_ended = |envelope: &Bytes| Generation::of(envelope) < self.buckets.gate(bucket).generation();
-        let found =
-            if matches!(&found, Stored::Found(envelope) if has_ended(envelope)) { Stored::Missing } else { found };
-        match found {
-            counted if self.reads_count(key) => counted,
+    /// Turns what is on the disk into this node's vote on the key.
+    fn as_vote(&self, key: &Key, mut stored: Stored) -> Stored {
+        // A row from before the bucket changed its mode no longer exists for clients (S10).
+        if let Stored::Found(envelope) = &stored
+            && Generation::of(envelope) < self.buckets.gate(key.bucket()).generation()
+        {
+            stored = Stored::Missing;
+        }
+
+        if self.reads_count(key) {
+            return stored;
+        }
+        match stored {
             Stored::Found(envelope) => Stored::Unknown(Some(envelope)),
             _ => Stored::Unknown(None),
         }
@@ -137,16 +161,20 @@ impl StoreCore {
         }
     }
 
-    /// `None` only if the disk has to be read and `mode` does not allow it.
+    /// Reads a key's row from the engine. `None` only if the disk has to be read and `mode` does not allow it.
     pub(super) fn row(&self, key: &Key, mode: IoMode) -> Option<EngineRow> {
         let row = match mode {
             IoMode::NonBlocking => self.engine.get_from_memory(Keyspace::Objects, key.row())?,
             IoMode::Blocking => self.engine.get(Keyspace::Objects, key.row()),
         };
-        row.iter().flatten().for_each(|envelope| self.recovery.troubled.note_read(&self.siblings, key, envelope));
+
+        if let Ok(Some(envelope)) = &row {
+            self.recovery.troubled.note_read(&self.siblings, key, envelope);
+        }
         Some(row)
     }
 
+    /// See [`Store::scan_tokens`](super::Store::scan_tokens).
     pub(super) fn scan(
         &self,
         (first, last): (Token, Token),
@@ -157,6 +185,7 @@ impl StoreCore {
         let mut page = ScanPage::default();
         let (mut from, to) = bounds(first, last, after);
         let mut bytes = 0;
+
         while page.rows.len() < rows_max && bytes < bytes_max {
             let wanted = (rows_max - page.rows.len()).min(ROWS_AT_ONCE);
             let rows = self.engine.scan_bytes(Keyspace::Objects, &from, to.as_deref(), wanted, bytes_max - bytes);
@@ -165,10 +194,12 @@ impl StoreCore {
                 page.complete = true;
                 break;
             }
+
             for (row, envelope) in rows {
                 if bytes >= bytes_max {
                     break;
                 }
+
                 page.last = Some(row.clone());
                 match Object::decode(&envelope) {
                     Ok(_) => {
@@ -182,15 +213,22 @@ impl StoreCore {
                     }
                 }
             }
-            from = page.last.as_ref().map_or(from, |last| [last, &[0][..]].concat());
+
+            // Appending a zero byte gives the smallest key after the last one.
+            if let Some(last) = &page.last {
+                from = [last, &[0][..]].concat();
+            }
         }
         Ok(page)
     }
 
-    /// Whether reads of a bucket count in the partition of this token.
+    /// Whether this node has every write that it has acknowledged for this bucket in the partition of this token.
     pub(super) fn is_trusted(&self, token: Token, bucket: &str) -> bool {
-        let n = || self.serving.get().map_or(u8::MAX, |serving| serving.stable.n_of(bucket));
-        self.recovery.eligibility.covers_bucket(token, n)
+        let replication_factor = || match self.serving.get() {
+            Some(serving) => serving.stable.n_of(bucket),
+            None => u8::MAX,
+        };
+        self.recovery.eligibility.covers_bucket(token, replication_factor)
     }
 }
 

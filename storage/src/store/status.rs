@@ -1,4 +1,7 @@
-//! Counters for metrics.
+//! Reports the state of the store to metrics, health checks and operators.
+//!
+//! Reads and writes increment the atomic [`Counters`]. [`Store::status`] collects them, together with the state of the
+//! disk, the hints and the engine, in a [`StoreStatus`].
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -14,7 +17,7 @@ use crate::versions::ActorId;
 pub struct StoreStatus {
     /// The storage instance for which this store currently makes dots.
     pub instance: ActorId,
-    /// True once the start has been judged and the store serves.
+    /// True once [`Store::begin`] has been called, so that the store serves.
     pub serving: bool,
     /// Client writes queued.
     pub updates_total: u64,
@@ -37,7 +40,7 @@ pub struct StoreStatus {
     /// Expired documents that wait to be reaped, at the last count.
     pub expired_documents: u64,
     pub expired_documents_bytes: u64,
-    /// Partitions whose reads do not count.
+    /// Partitions that may lack writes, so that their reads do not count in a quorum.
     pub untrusted_partitions: usize,
     /// Engines that were moved aside and are still in the directory.
     pub quarantined_engines: usize,
@@ -75,41 +78,46 @@ impl StoreStatus {
 
     /// Describes the current problems, or returns `None`. Requests are still served.
     pub fn trouble(&self) -> Option<String> {
-        let full = self.low_disk.then(|| Self::DISK_FULL.into());
-        joined([full, self.data_trouble()])
+        let mut troubles = Vec::new();
+        if self.low_disk {
+            troubles.push(Self::DISK_FULL.into());
+        }
+        troubles.extend(self.data_trouble());
+        joined(&troubles)
     }
 
-    /// The same, apart from a full disk: data that is damaged or incomplete.
+    /// Like [`trouble`](Self::trouble), but leaves out a full disk. It describes only damaged or incomplete data.
     pub fn data_trouble(&self) -> Option<String> {
-        let Self { untrusted_partitions, digests_failed, quarantined_engines, .. } = self;
-        let troubles = [
-            self.engine.trouble.clone(),
-            (*untrusted_partitions > 0).then(|| {
-                let partitions = counted(untrusted_partitions, "partition", "partitions");
-                format!("{partitions} may be missing writes until the refill from other replicas is complete")
-            }),
-            (*digests_failed > 0).then(|| {
-                format!(
-                    "{digests_failed} cannot be read for anti-entropy at the moment",
-                    digests_failed = counted(digests_failed, "partition", "partitions")
-                )
-            }),
-            (*quarantined_engines > 0).then(|| {
-                format!(
-                    "{quarantined_engines} moved aside",
-                    quarantined_engines = counted(quarantined_engines, "damaged engine was", "damaged engines were")
-                )
-            }),
-        ];
-        joined(troubles)
+        let mut troubles = Vec::new();
+        if let Some(trouble) = &self.engine.trouble {
+            troubles.push(trouble.clone());
+        }
+
+        if self.untrusted_partitions > 0 {
+            let partitions = counted(self.untrusted_partitions, "partition", "partitions");
+            troubles
+                .push(format!("{partitions} may be missing writes until the refill from other replicas is complete"));
+        }
+
+        if self.digests_failed > 0 {
+            let partitions = counted(self.digests_failed, "partition", "partitions");
+            troubles.push(format!("{partitions} cannot be read for anti-entropy at the moment"));
+        }
+
+        if self.quarantined_engines > 0 {
+            let engines = counted(self.quarantined_engines, "damaged engine was", "damaged engines were");
+            troubles.push(format!("{engines} moved aside"));
+        }
+
+        joined(&troubles)
     }
 }
 
-fn joined(troubles: impl IntoIterator<Item = Option<String>>) -> Option<String> {
-    let troubles: Vec<String> = troubles.into_iter().flatten().collect();
-    (!troubles.is_empty()).then(|| troubles.join("; "))
+fn joined(troubles: &[String]) -> Option<String> {
+    if troubles.is_empty() { None } else { Some(troubles.join("; ")) }
 }
 
+/// The live counters behind [`StoreStatus`], whose fields describe them.
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     pub(super) updates: AtomicU64,
@@ -147,8 +155,8 @@ pub(super) fn add_one(counter: &AtomicU64) {
 }
 
 impl Store {
-    /// The bytes that moves and repairs may add. Negative if the disk is beyond their limit, and `None` if the file system does
-    /// not tell its size. Does not wait for the disk.
+    /// The bytes that moves and repairs may add. Negative if the disk is beyond their limit, and `None` if the file
+    /// system does not tell its size. Does not wait for the disk.
     pub fn copy_room_bytes(&self) -> Option<i64> {
         let engine = self.core.engine.status();
         self.core.writes.guard.copies.bytes(engine.data_bytes())
@@ -160,6 +168,7 @@ impl Store {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let engine = core.engine.status();
         let hints = core.hints.counts();
+
         StoreStatus {
             instance: core.dots.last_instance(),
             serving: core.serving.get().is_some(),

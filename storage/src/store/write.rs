@@ -1,71 +1,47 @@
-//! A client's write that this node coordinates, and what it has in common with a replica's write ([`merge`](super::merge)).
-//! Both read the stored object under the key's lock, let the [rules of a row](row) change it, and queue the result for the engine's
-//! writer.
+//! Carries out a client's write that this node coordinates ([`Store::update`]), and queues the rows of all writes.
+//!
+//! Every change of an object, including a replica's write ([`merge`](super::merge)), takes the same steps:
+//!
+//! 1. It locks the key and reads the stored object ([`access`]).
+//! 2. The [rules of a row](row), which are pure functions, compute the new object.
+//! 3. [`StoreCore::commit`] queues the new row for the engine's writer, in one batch with everything that changes with
+//!    it, such as index entries and hints. It then releases the lock.
+//! 4. When the batch is written or has failed, the writer's thread calls [`StoreCore::finish`]. That updates the Merkle
+//!    tree and the cache, informs the watches, and acknowledges the write.
 
-use std::cell::Cell;
+mod access;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rondo_ring::{Epoch, NodeId};
+use rondo_ring::{Epoch, NodeId, Token};
 use rondo_simulation::{mutant, tell};
 use smallvec::SmallVec;
 
-use super::buckets::generations::{Gate, Writer};
+use super::buckets::generations::Writer;
 use super::directory::disk_space::AllowedWrites;
-use super::facts::Knowledge;
+use super::facts::KeyKnowledge;
 use super::feed::Origin;
 use super::hints::{HintRow, QueuedHint, StoredHints};
-use super::indexes::{Departure, Indexing, QueuedDepartures};
+use super::indexes::{Indexing, QueuedDepartures};
 use super::partitions::merkle::ReplacedRow;
-use super::partitions::summary::Head;
 use super::recovery::read_eligibility::UntrustedPartitions;
 use super::recovery::troubled_keys;
-use super::rows::heads::{Found, OldValues};
-use super::rows::in_flight::{EnteredWrite, WritePeriod};
+use super::rows::in_flight::WritePeriod;
 use super::rows::index::{Counters, IndexChange, IndexEntries};
-use super::rows::large_json::Sent;
-use super::rows::stripes::{StripeGuard, notify};
+use super::rows::large_json::WriteInput;
+use super::rows::stripes::notify;
 use super::rows::sync_progress::SyncPoint;
 use super::scan::IoMode;
 use super::status::add_one;
-use super::{Change, DirectoryError, Session, Store, StoreCore, StoreError, Updated, WriteCallback};
+use super::{Change, DirectoryError, ServingState, Store, StoreCore, StoreError, Updated, WriteCallback};
 use crate::Key;
 use crate::engine::{Batch, Durability, EngineError, Keyspace, Write};
+use crate::versions::Object;
 use crate::versions::register::Appearance;
 use crate::versions::row::{self, Applied};
-use crate::versions::{EnvelopeError, Object};
 
-/// The exclusive right to change a key. A write holds it from the read until the write is queued (S1).
-pub(super) struct KeyAccess<'a> {
-    pub(super) stripe: StripeGuard<'a>,
-    /// Taken before the stored state is read (E6).
-    pub(super) session: Session,
-    /// The write is in flight since before it was compared with the fence (S5).
-    pub(super) entered: EnteredWrite<'a>,
-    /// The rule of the key's bucket, read after that (S10).
-    pub(super) gate: Gate,
-    /// Set if the bucket has indexes. They are looked up after the write is in flight, so a new build waits for it.
-    pub(super) indexing: Option<Indexing>,
-    /// The length of the envelope that the write builds on, once that has been read. 0 if there is none.
-    stored_bytes: Cell<usize>,
-    /// The room that the write needs on the disk. By default it may use the reserve.
-    pub(super) room: Cell<AllowedWrites>,
-}
-
-/// The stored state that a write builds on.
-#[allow(clippy::large_enum_variant, reason = "one value lives on the stack of a write for a short time")]
-pub(super) enum StoredState {
-    Nothing,
-    /// A published row whose values were not read. Only for a write that removes all of them ([`OldValues`]).
-    Head(Head),
-    /// An envelope and its object. `queued_write` identifies the write that stores it, if that is still in the queue.
-    Found {
-        envelope: Bytes,
-        object: Object,
-        queued_write: Option<(u64, Durability)>,
-    },
-    Unreadable,
-}
+pub(super) use access::{KeyAccess, PendingWrite, StoredState};
 
 /// A row to be queued.
 pub(super) struct QueuedRow {
@@ -81,33 +57,35 @@ pub(super) struct QueuedRow {
 /// Why a row changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// A client has written it, here or on another node. Only then does the observer learn of it.
+    /// A client has written the key, here or on another node. Watches are told only of such changes.
     Write,
-    /// This node copies it from a replica, which may have said when it last changed.
+    /// This node copies the row from a replica. The origin, if the replica sent one, says when the row last changed.
     Copy(Option<Origin>),
-    /// It has expired, is reaped, or belongs here no longer. Or it is a register that appears as before.
+    /// The row has expired, is reaped, or no longer belongs on this node. Or it is a new version of a register that
+    /// looks the same to clients as the old one.
     Upkeep,
 }
 
 impl Cause {
-    /// The cause of a register's next version. One that a refusal or a new leader writes is no news: this disk has reported the
-    /// write when it first stored it.
+    /// The cause of a register's next version. A refusal or a new leader may write the present version again. Watches
+    /// are not told of that, because this disk reported the write when it first stored it.
     pub(super) fn of_register(before: Appearance, after: Appearance) -> Self {
         if before == after { Self::Upkeep } else { Self::Write }
     }
 }
 
-/// The data needed when the write of a row is done.
+/// What [`StoreCore::finish`] needs to know of a queued row.
 struct WriteInFlight {
+    /// The write's id in its stripe.
     id: u64,
-    token: rondo_ring::Token,
-    row: Bytes,
+    token: Token,
+    row_key: Bytes,
     replaced: ReplacedRow,
     /// The digest of the new object. `None` if the row is removed.
-    after: Option<u64>,
+    digest: Option<u64>,
     /// The highest counter of each storage instance in the new object.
     counters: Counters,
-    turn: WritePeriod,
+    period: WritePeriod,
     /// Set for a write with an fsync.
     sync_point: Option<SyncPoint>,
     /// The hints in the same batch, for replicas that are down.
@@ -115,8 +93,14 @@ struct WriteInFlight {
     cause: Cause,
 }
 
-/// Decodes an envelope, either with or without verifying its checksum.
-type Decode = fn(&Bytes) -> Result<Object, EnvelopeError>;
+/// What a write changes in the secondary indexes of its bucket.
+#[derive(Default)]
+struct FieldIndexChanges {
+    /// `None` if the bucket has no indexes.
+    entries: Option<Batch>,
+    /// The positions in the indexes that the key leaves, of which running queries are told (X7).
+    departures: Option<QueuedDepartures>,
+}
 
 impl Store {
     /// Whether new values are refused for lack of disk space.
@@ -130,8 +114,8 @@ impl Store {
     /// only if `claim` returns a callback, because the caller may have given up meanwhile. On `Err` the callback is not
     /// called.
     ///
-    /// `hint_for` names the replicas that are down. A hint for each is stored in the same batch (H1). If there is no room
-    /// for a hint, the write proceeds without it. [`Updated::hinted`] is the number of stored hints.
+    /// `hint_for` names the replicas that are down. A hint for each is stored in the same batch (H1). If there is no
+    /// room for a hint, the write proceeds without it. [`Updated::hinted`] is the number of stored hints.
     ///
     /// `planned` is the epoch of the topology with which the request was planned. If the key's partition does not
     /// accept it, the write is refused as [`StoreError::Moved`] (S5).
@@ -147,19 +131,23 @@ impl Store {
         let core = &self.core;
         let room = AllowedWrites::for_values([&change.value]);
         core.check_space(room)?;
+
         let (access, state) = core.admit(key, Writer::Eventual, None, planned, mode)?;
         access.room.set(room);
-        core.recovery.troubled.check_json(&access, key, &state, Sent::Change(Some(change)), mode)?;
+
+        core.recovery.troubled.check_json(&access, key, &state, WriteInput::Change(Some(change)), mode)?;
         access.gate.check_kind(change)?;
         access.gate.check_author(&change.metadata)?;
+
         let hints = core.stored_hints(&access, key, hint_for, mode)?;
         let done = claim().ok_or(StoreError::GivenUp)?;
-        core.update_from(access, state, hints, key, change, done)
+        core.apply_and_commit(access, state, hints, key, change, done)
     }
 }
 
 impl StoreCore {
-    fn update_from(
+    /// Applies a client's change to the stored state, and queues the new row with the hints for absent replicas.
+    fn apply_and_commit(
         self: &Arc<Self>,
         access: KeyAccess<'_>,
         state: StoredState,
@@ -173,26 +161,35 @@ impl StoreCore {
             StoredState::Found { envelope, object, .. } => (digest_of(&envelope), object),
             StoredState::Unreadable | StoredState::Head(_) => return Err(StoreError::Damaged),
         };
-        let before = IndexEntries::of(&object);
-        let knowledge = Knowledge::of(self, key)?;
+        let entries_before = IndexEntries::of(&object);
+
+        let knowledge = KeyKnowledge::of(self, key)?;
         let facts = knowledge.facts(access.session, self.clock.now_us());
         let Applied { row, mut updated, includes_old_receipts } =
-            row::apply(object, change, &facts).map_err(|it| self.counters.refused(it))?;
+            row::apply(object, change, &facts).map_err(|refusal| self.counters.refused(refusal))?;
+
+        // A replica whose row has the same digest as the replaced one can then merge without decoding any receipts.
         updated.base = match replaced {
             ReplacedRow::Digest(digest) if includes_old_receipts => Some(digest),
             _ => None,
         };
-        let mut index = IndexChange { before: Some(before), after: IndexEntries::of(&row) };
+
+        let mut index = IndexChange { before: Some(entries_before), after: IndexEntries::of(&row) };
         index.forget_unless(facts.is_trusted);
+
         let hints = self.hints_for_batch(key, &updated.object, hints);
         updated.hinted = u8::try_from(hints.len()).unwrap_or(u8::MAX);
-        let (object, durability) = (updated.object.clone(), change.durability);
-        self.commit(access, key, QueuedRow { replaced, object, durability, hints, index, cause: Cause::Write }, done)?;
+
+        let object = updated.object.clone();
+        let new_row = QueuedRow { replaced, object, durability: change.durability, hints, index, cause: Cause::Write };
+        self.commit(access, key, new_row, done)?;
+
         add_one(&self.counters.updates);
         tell(|| (key.clone(), change.clone(), updated.clone()));
         Ok(updated)
     }
 
+    /// Records in the data directory, if there is one, which partitions may lack writes.
     pub(super) fn save_untrusted(&self, untrusted: &UntrustedPartitions) -> Result<(), DirectoryError> {
         match &self.lifecycle {
             Some(lifecycle) => lifecycle.directory.change(|identity| identity.distrust = untrusted.clone()),
@@ -200,16 +197,19 @@ impl StoreCore {
         }
     }
 
-    /// Returns an error if there is no room for a write that needs this much. That saves building it. The engine has the last
-    /// word, because it knows the size (E8).
+    /// Returns an error if the store does not serve yet, or if the disk has no room for this kind of write. This early
+    /// check saves building the write. The engine checks again, because only it knows the size of the batch (E8).
     pub(super) fn check_space(&self, needed: AllowedWrites) -> Result<(), StoreError> {
         if self.serving.get().is_none() {
             return Err(StoreError::NotBegun);
         }
-        if self.writes.has_room(&*self.engine, needed) { Ok(()) } else { Err(StoreError::LowDisk) }
+        if !self.writes.has_room(&*self.engine, needed) {
+            return Err(StoreError::LowDisk);
+        }
+        Ok(())
     }
 
-    /// Queues a batch, within the room that it may take.
+    /// Queues a batch in the engine. A batch that adds values must leave the disk's reserve free. Others may use it.
     pub(super) fn submit(
         &self,
         room: AllowedWrites,
@@ -224,81 +224,7 @@ impl StoreCore {
         self.engine.submit(generation, batch, durability, done)
     }
 
-    /// Locks the key for a write that was planned with this epoch.
-    pub(super) fn access(&self, key: &Key, planned: Epoch, mode: IoMode) -> Result<KeyAccess<'_>, StoreError> {
-        let stripe = match mode {
-            IoMode::NonBlocking => self.writes.stripes.try_lock(key).ok_or(StoreError::NeedsDisk)?,
-            IoMode::Blocking => self.writes.stripes.lock(key),
-        };
-        let entered = self.writes.in_flight.enter(|| self.accepts_write_of(key, planned)).ok_or(StoreError::Moved)?;
-        let bucket = key.bucket();
-        let (gate, indexing) = (self.buckets.gate(bucket), self.indexes.begin_write(bucket));
-        let room = Cell::new(AllowedWrites::Deletes);
-        Ok(KeyAccess {
-            stripe,
-            session: self.dots.session(&*self.engine),
-            entered,
-            gate,
-            indexing,
-            stored_bytes: Cell::new(0),
-            room,
-        })
-    }
-
-    /// Reads the stored state: the last queued write, or else the published row. The queue is checked first, since a
-    /// write that leaves it meanwhile is published.
-    pub(super) fn stored_state(
-        &self,
-        access: &KeyAccess<'_>,
-        key: &Key,
-        mode: IoMode,
-    ) -> Result<StoredState, StoreError> {
-        self.stored_state_for(access, key, OldValues::Needed, mode)
-    }
-
-    /// Like [`stored_state`](Self::stored_state), but does not read large values that the write removes.
-    pub(super) fn stored_state_for(
-        &self,
-        access: &KeyAccess<'_>,
-        key: &Key,
-        old_values: OldValues<'_>,
-        mode: IoMode,
-    ) -> Result<StoredState, StoreError> {
-        // Queued and recent envelopes were already encoded or decoded by this process.
-        let (verified, unverified): (Decode, Decode) = (Object::decode_verified, Object::decode);
-        let (envelope, queued_write, decode) = match access.stripe.latest(key, access.session.generation) {
-            Some(removal) if removal.object.is_empty() => return Ok(StoredState::Nothing),
-            Some(latest) => (latest.object, Some((latest.id, latest.durability)), verified),
-            None => match self.writes.value_cache.get(key.row()) {
-                Some(envelope) => (envelope, None, verified),
-                None => match self.head_or_row_for_write(access, key, old_values, mode).ok_or(StoreError::NeedsDisk)? {
-                    Found::InSummary(head) => {
-                        access.stored_bytes.set(head.bytes);
-                        return Ok(StoredState::Head(head));
-                    }
-                    Found::Row(Ok(Some(envelope))) => (envelope, None, unverified),
-                    Found::Row(Ok(None)) => return Ok(StoredState::Nothing),
-                    Found::Row(Err(EngineError::Damaged(_))) => return self.unreadable(mode),
-                    Found::Row(Err(error)) => return Err(error.into()),
-                },
-            },
-        };
-        access.stored_bytes.set(envelope.len());
-        let Ok(object) = decode(&envelope) else { return self.unreadable(mode) };
-        access.indexing.iter().for_each(|indexing| indexing.builds_on(&envelope));
-        Ok(StoredState::Found { envelope, object, queued_write })
-    }
-
-    /// Counts a damaged row. The write will have to record the loss on disk.
-    fn unreadable(&self, mode: IoMode) -> Result<StoredState, StoreError> {
-        if mode == IoMode::NonBlocking {
-            return Err(StoreError::NeedsDisk);
-        }
-        self.counters.note_damage();
-        Ok(StoredState::Unreadable)
-    }
-
-    /// Queues a row. On `Err` nothing is queued and `done` is not called.
+    /// Queues a row, and releases the key's lock. On `Err` nothing is queued and `done` is not called.
     pub(super) fn commit(
         self: &Arc<Self>,
         access: KeyAccess<'_>,
@@ -309,140 +235,214 @@ impl StoreCore {
         tracing::trace!(target: "rondo::step", "queue the row of {key:?}");
         let KeyAccess { stripe, session, entered, indexing, gate, stored_bytes, room } = access;
         let QueuedRow { replaced, object, durability, hints, index, cause } = row;
+
         if object.len() > super::LARGE_ROW_BYTES && !self.features.has_exact_writes() {
             return Err(EngineError::Write(format!("the row of {key:?} is too large for this cluster version")).into());
         }
         let is_large = self.siblings.note_row(key, &object);
-        let interval = durability == Durability::Interval;
-        // A copy, because a key from a peer is a slice of a large network buffer.
-        let row = Bytes::copy_from_slice(key.row());
-        let id = stripe.push(row.clone(), session.generation, durability, object.clone());
-        let (after, turn) = (Object::digest(&object), entered.into_turn());
-        let is_bulk = interval && matches!(cause, Cause::Copy(_));
-        if is_bulk {
-            self.writes.sync_progress.begin_copy()
+
+        // The next write of the key finds this one in the stripe's queue. The row key is copied, because a key from a
+        // peer is a slice of a large network buffer.
+        let row_key = Bytes::copy_from_slice(key.row());
+        let id = stripe.push(row_key.clone(), session.generation, durability, object.clone());
+        let digest = Object::digest(&object);
+        let period = entered.into_period();
+
+        let is_bulk_copy = durability == Durability::Interval && matches!(cause, Cause::Copy(_));
+        let sync_point = if is_bulk_copy {
+            self.writes.sync_progress.begin_copy();
+            None
         } else {
-            self.writes.sync_progress.begin(interval)
-        }
-        let sync_point = (!interval).then(|| self.writes.sync_progress.sync_point());
-        let (entries, departures) = indexing.map(|it| it.changes(key, &object, index.has_field_entries())).unzip();
-        let departures = departures.and_then(|departures| self.queue_departures(key, departures, cause));
-        let kept = gate.rule.keep_changes.map(|_| self.feed_change(key, &object, replaced, cause));
-        // Before the write is submitted: a count that has waited for it must not learn of it afterwards.
-        let (bytes_before, bytes_after) = (stored_bytes.get(), object.len());
+            self.begin_sync_tracking(durability)
+        };
+
+        let FieldIndexChanges { entries, departures } = self.field_index_changes(indexing, key, &object, &index, cause);
+        let feed_entries = match gate.rule.keep_changes {
+            Some(_) => self.feed_change(key, &object, replaced, cause),
+            None => Vec::new(),
+        };
+
+        // The size is noted before the write is submitted. A count of the bucket's size that has waited for this write
+        // must not be told of it afterwards.
+        let bytes_before = stored_bytes.get();
+        let bytes_after = object.len();
         self.buckets.note_size(&self.serving, &self.clock, key, bytes_before, bytes_after);
-        let value = (!object.is_empty()).then_some(object);
-        let mut batch = Batch::from([Write { keyspace: Keyspace::Objects, key: row.clone(), value }]);
-        if let Some(entries) = entries {
-            batch.extend(entries);
-        }
-        index.write(&row, &mut batch);
-        if let Some(kept) = kept {
-            batch.extend(kept);
-        }
+
+        let mut batch = batch_of_row(&row_key, object, entries, &index, feed_entries);
         if is_large {
-            batch.push(troubled_keys::mark(&row, after));
+            batch.push(troubled_keys::mark(&row_key, digest));
         }
         let hints = self.push_hints(&stripe, session, hints, durability, &mut batch);
-        let undo = hints.clone();
+        let hints_to_withdraw = hints.clone();
+
+        let token = key.token();
         let counters = index.after.counters;
-        let queueing =
-            WriteInFlight { id, token: key.token(), row, replaced, after, counters, turn, sync_point, hints, cause };
+        let write = WriteInFlight { id, token, row_key, replaced, digest, counters, period, sync_point, hints, cause };
         let core = self.clone();
         let finish = Box::new(move |result| {
             core.indexes.departures.finish(departures, &core.clock);
-            core.finish(queueing, &result, done);
+            core.finish(write, &result, done);
         });
-        let submitted = match is_bulk {
-            true => self.engine.submit_copy(session.generation, batch, finish),
-            false => self.submit(room.get(), session.generation, batch, durability, finish),
-        };
-        if is_bulk {
-            self.writes.sync_progress.end_copy()
+
+        let submitted;
+        if is_bulk_copy {
+            submitted = self.engine.submit_copy(session.generation, batch, finish);
+            self.writes.sync_progress.end_copy();
         } else {
-            self.writes.sync_progress.end(interval)
+            submitted = self.submit(room.get(), session.generation, batch, durability, finish);
+            self.writes.sync_progress.end(durability);
         }
+
+        // The engine does not call `finish` for a batch that it refuses, so the bookkeeping above is undone here.
         if let Err(error) = submitted {
             stripe.withdraw(id);
             self.indexes.departures.finish(departures, &self.clock);
             self.buckets.note_size(&self.serving, &self.clock, key, bytes_after, bytes_before);
-            self.withdraw_hints(&stripe, &undo);
-            self.writes.in_flight.leave(turn);
+            self.withdraw_hints(&stripe, &hints_to_withdraw);
+            self.writes.in_flight.leave(period);
             return Err(StoreError::of_refused_batch(error));
         }
         Ok(())
     }
 
-    /// Tells running queries how a write in a bucket with indexes moves its key (X7).
-    fn queue_departures(&self, key: &Key, departures: Vec<Arc<Departure>>, cause: Cause) -> Option<QueuedDepartures> {
-        if let (Cause::Copy(_), Some(serving)) = (cause, self.serving.get()) {
-            self.indexes
-                .departures
-                .note_copy(serving.trees.partitions().partition_of(key.token()), self.clock.steady());
+    /// Counts a write that is about to be queued. For a write with an fsync, returns what that fsync will cover.
+    fn begin_sync_tracking(&self, durability: Durability) -> Option<SyncPoint> {
+        self.writes.sync_progress.begin(durability);
+
+        match durability {
+            Durability::Fsync => Some(self.writes.sync_progress.sync_point()),
+            Durability::Interval => None,
         }
-        self.indexes.departures.queue(departures)
     }
 
-    /// Runs on the writer's thread, in the order of publication.
-    fn finish(&self, queueing: WriteInFlight, result: &Result<(), EngineError>, done: WriteCallback) {
+    /// Computes the entries that a write changes in secondary indexes, and tells running queries how it moves the key.
+    fn field_index_changes(
+        &self,
+        indexing: Option<Indexing>,
+        key: &Key,
+        envelope: &Bytes,
+        index: &IndexChange,
+        cause: Cause,
+    ) -> FieldIndexChanges {
+        let Some(indexing) = indexing else { return FieldIndexChanges::default() };
+        let (entries, departures) = indexing.changes(key, envelope, index.has_field_entries());
+
+        if matches!(cause, Cause::Copy(_))
+            && let Some(serving) = self.serving.get()
+        {
+            let partition = serving.trees.partitions().partition_of(key.token());
+            self.indexes.departures.note_copy(partition, self.clock.steady());
+        }
+
+        FieldIndexChanges { entries: Some(entries), departures: self.indexes.departures.queue(departures) }
+    }
+
+    /// Completes a write that has succeeded or failed. Runs on the writer's thread, in the order of publication.
+    fn finish(&self, write: WriteInFlight, result: &Result<(), EngineError>, done: WriteCallback) {
         match (result, self.serving.get()) {
-            (Ok(()), Some(serving)) => {
-                let WriteInFlight { id, token, row, replaced, after, counters, .. } = &queueing;
-                serving.trees.written(*token, row, *id, *replaced, *after, counters);
-                if let Some(sync_point) = queueing.sync_point {
-                    self.writes.sync_progress.on_synced(sync_point, self.engine.published());
-                }
-                if queueing.replaced == ReplacedRow::Unreadable && after.is_some() {
-                    add_one(&self.counters.repaired);
-                }
-            }
+            (Ok(()), Some(serving)) => self.note_published(serving, &write),
             (Err(EngineError::DiskFull), _) => {
                 self.writes.guard.full();
                 add_one(&self.counters.failures);
             }
             _ => add_one(&self.counters.failures),
         }
-        let mut written = None;
-        let waiters = self.writes.stripes.finish(queueing.token, queueing.id, |row, envelope, is_last| {
+
+        let mut notification = None;
+        let waiters = self.writes.stripes.finish(write.token, write.id, |row_key, envelope, is_last| {
             let is_stored = result.is_ok() && !envelope.is_empty();
-            let observer = self.writes.observer().filter(|_| is_stored && queueing.cause == Cause::Write);
-            written = observer.map(|observer| (observer, envelope.clone()));
-            // No client has asked for a copy. It would push out the values that clients use.
-            match is_stored && is_last && !matches!(queueing.cause, Cause::Copy(_)) {
-                true => self.writes.value_cache.put(row, envelope),
-                false => self.writes.value_cache.forget(&row),
+            if is_stored
+                && write.cause == Cause::Write
+                && let Some(observer) = self.writes.observer()
+            {
+                notification = Some((observer, envelope.clone()));
+            }
+
+            // No client has asked for a copied row. In the cache it would push out the values that clients use.
+            let is_copy = matches!(write.cause, Cause::Copy(_));
+            if is_stored && is_last && !is_copy {
+                self.writes.value_cache.put(row_key, envelope);
+            } else {
+                self.writes.value_cache.forget(&row_key);
             }
         });
-        // Only now, because a watcher reads the key at once, and the cache had the value before.
-        if let Some((observer, envelope)) = written {
-            observer.written(&queueing.row, &envelope);
+
+        // A watcher reads the key at once, so it must not be told while the cache still has the old value.
+        if let Some((observer, envelope)) = notification {
+            observer.written(&write.row_key, &envelope);
         }
-        self.finish_hints(queueing.token, &queueing.hints, result);
-        self.writes.in_flight.leave(queueing.turn);
-        done(if mutant("acknowledges failed writes") { Ok(()) } else { result.clone() });
+
+        self.finish_hints(write.token, &write.hints, result);
+        self.writes.in_flight.leave(write.period);
+
+        if mutant("acknowledges failed writes") {
+            done(Ok(()));
+        } else {
+            done(result.clone());
+        }
         notify(waiters, result);
     }
 
-    /// Removes an entry of the index for which there is no row any more. `generation`: from before that was known (E6).
+    /// Records a successful write in the Merkle tree, in the progress of syncs, and in the metrics.
+    fn note_published(&self, serving: &ServingState, write: &WriteInFlight) {
+        serving.trees.written(write.token, &write.row_key, write.id, write.replaced, write.digest, &write.counters);
+
+        if let Some(sync_point) = write.sync_point {
+            self.writes.sync_progress.on_synced(sync_point, self.engine.published());
+        }
+        if write.replaced == ReplacedRow::Unreadable && write.digest.is_some() {
+            add_one(&self.counters.repaired);
+        }
+    }
+
+    /// Removes a row of [`Keyspace::Meta`], such as an index entry whose object is gone. `generation` is the engine's
+    /// generation from before the caller found that the entry can go. If a write has failed since, so does this (E6).
     pub(super) fn remove_entry(self: &Arc<Self>, entry: &Bytes, generation: u64) -> Result<(), StoreError> {
         let row = Write { keyspace: Keyspace::Meta, key: entry.clone(), value: None };
         self.write_entries(SmallVec::from([row]), generation, Durability::Interval)
     }
 
-    /// Queues changes of an index. They count as writes in flight, so a pass waits for them.
+    /// Queues changes of index entries. They count as writes in flight, so a background pass waits for them.
     pub(super) fn write_entries(
         self: &Arc<Self>,
         entries: Batch,
         generation: u64,
         durability: Durability,
     ) -> Result<(), StoreError> {
-        let (turn, core) = (self.writes.in_flight.begin(), self.clone());
-        let done = Box::new(move |_| core.writes.in_flight.leave(turn));
-        let submitted = self.engine.submit(generation, entries, durability, done);
-        submitted.inspect_err(|_| self.writes.in_flight.leave(turn)).map_err(StoreError::from)
+        let period = self.writes.in_flight.begin();
+        let core = self.clone();
+        let done = Box::new(move |_| core.writes.in_flight.leave(period));
+
+        if let Err(error) = self.engine.submit(generation, entries, durability, done) {
+            self.writes.in_flight.leave(period);
+            return Err(error.into());
+        }
+        Ok(())
     }
 }
 
+/// Builds the batch that writes an object's row, or removes it if `envelope` is empty, with its derived entries.
+fn batch_of_row(
+    row_key: &Bytes,
+    envelope: Bytes,
+    field_entries: Option<Batch>,
+    index: &IndexChange,
+    feed_entries: Vec<Write>,
+) -> Batch {
+    let value = if envelope.is_empty() { None } else { Some(envelope) };
+    let mut batch = Batch::from([Write { keyspace: Keyspace::Objects, key: row_key.clone(), value }]);
+
+    if let Some(field_entries) = field_entries {
+        batch.extend(field_entries);
+    }
+    index.write(row_key, &mut batch);
+    if !feed_entries.is_empty() {
+        batch.extend(feed_entries);
+    }
+    batch
+}
+
+/// Describes a stored envelope as the row that a write replaces, which the Merkle tree needs to know.
 pub(super) fn digest_of(envelope: &[u8]) -> ReplacedRow {
     Object::digest(envelope).map_or(ReplacedRow::Unreadable, ReplacedRow::Digest)
 }

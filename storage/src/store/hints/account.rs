@@ -1,4 +1,11 @@
-//! The size of all hints, and the limit for it (H3).
+//! Enforces the limit on the size of all hints (H3), and shares the [`Ledger`] of their sizes and ages between threads.
+//!
+//! A new hint is [admitted](HintAccount::admit) before it is queued, and [taken back](HintAccount::take_back) if it is
+//! not written. A removed hint counts until its [removal is durable](HintAccount::finish_removal).
+//!
+//! If stored hints are damaged, the ledger is *uncertain* until they have been
+//! [counted again](HintAccount::count_again). Meanwhile the account assumes that there may be hints for any node and of
+//! any age.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -48,12 +55,22 @@ impl HintAccount {
         if let Err(error) = &counted {
             tracing::error!(%error, "some hints for other nodes cannot be read: they will be counted again later");
         }
-        // The last process may have had no room for further hints.
+
+        // Omissions are not stored. The last process may have had no room for further hints for these targets.
         let omissions = Omissions::default();
-        ledger.targets().into_iter().for_each(|(target, hints)| omissions.note(target, hints.oldest_us));
-        let (ledger, counters) = (Mutex::new(ledger), HintCounters::default());
-        let (is_certain, is_closed) = (AtomicBool::new(counted.is_ok()), AtomicBool::new(false));
-        Self { bytes_max, ledger, is_certain, is_closed, backoff: Mutex::default(), counters, omissions }
+        for (target, hints) in ledger.targets() {
+            omissions.note(target, hints.oldest_us);
+        }
+
+        Self {
+            bytes_max,
+            ledger: Mutex::new(ledger),
+            is_certain: AtomicBool::new(counted.is_ok()),
+            is_closed: AtomicBool::new(false),
+            backoff: Mutex::default(),
+            counters: HintCounters::default(),
+            omissions,
+        }
     }
 
     /// Returns true if the ledger includes all hints.
@@ -66,27 +83,35 @@ impl HintAccount {
         self.is_certain.store(false, Ordering::SeqCst);
     }
 
-    /// Counts the hints again after some were lost. This needs a moment in which no hint is written. Before that, the
-    /// ledger counts too many.
+    /// Counts the hints again if some were lost. No hint may be written during the count, so it can take several calls.
+    /// Until then, the ledger counts too many. `now` is the store's count of seconds.
     pub(in crate::store) fn count_again(&self, engine: &dyn Engine, now: u64) {
-        let (quiet, mut pause) = (self.ledger.lock().idle_moment(), self.backoff.lock());
-        if quiet.is_none() || self.is_certain() || !pause.is_over(now) {
+        let idle_before = self.ledger.lock().idle_moment();
+        let mut backoff = self.backoff.lock();
+        if idle_before.is_none() || self.is_certain() || !backoff.is_over(now) {
             return;
         }
-        *pause = pause.longer(now);
+
+        // The pause applies if this attempt fails. A success resets it.
+        *backoff = backoff.longer(now);
         let (counted, Ok(())) = count(engine) else { return };
+
+        // The count may have missed a hint that was written meanwhile.
         let mut ledger = self.ledger.lock();
-        if ledger.idle_moment() == quiet {
-            let lost = ledger.count().saturating_sub(counted.count());
-            tracing::warn!(
-                lost,
-                "hints for other nodes were damaged: anti-entropy will deliver their writes to those nodes"
-            );
-            self.counters.lost.fetch_add(lost, Ordering::Relaxed);
-            ledger.replace(counted);
-            *pause = RetrySchedule::default();
-            self.is_certain.store(true, Ordering::SeqCst);
+        if ledger.idle_moment() != idle_before {
+            return;
         }
+
+        let lost = ledger.count().saturating_sub(counted.count());
+        tracing::warn!(
+            lost,
+            "hints for other nodes were damaged: anti-entropy will deliver their writes to those nodes"
+        );
+        self.counters.lost.fetch_add(lost, Ordering::Relaxed);
+
+        ledger.replace(counted);
+        *backoff = RetrySchedule::default();
+        self.is_certain.store(true, Ordering::SeqCst);
     }
 
     /// Returns true if there may be hints for the node.
@@ -95,17 +120,26 @@ impl HintAccount {
     }
 
     /// Adds a row to the ledger if there is room for its additional bytes.
-    pub(super) fn admit(&self, change: &HintRow) -> Result<(), StoreError> {
-        let bytes = |entry: &Option<HintEntry>| entry.map_or(0, |entry| entry.bytes);
-        let more = bytes(&change.adds).saturating_sub(bytes(&change.removes));
+    pub(super) fn admit(&self, hint: &HintRow) -> Result<(), StoreError> {
+        let new_bytes = hint.adds.map_or(0, |entry| entry.bytes);
+        let old_bytes = hint.removes.map_or(0, |entry| entry.bytes);
+        let growth = new_bytes.saturating_sub(old_bytes);
+
         let mut ledger = self.ledger.lock();
-        if more > 0 && ledger.bytes() + more > self.bytes_max || self.is_closed.load(Ordering::SeqCst) {
+        let exceeds_limit = growth > 0 && ledger.bytes() + growth > self.bytes_max;
+        if exceeds_limit || self.is_closed.load(Ordering::SeqCst) {
             add_one(&self.counters.refused);
             return Err(StoreError::HintsFull);
         }
+
         ledger.begin();
-        change.removes.into_iter().for_each(|entry| ledger.remove(entry));
-        change.adds.into_iter().for_each(|entry| ledger.add(entry));
+        if let Some(old) = hint.removes {
+            ledger.remove(old);
+        }
+        if let Some(new) = hint.adds {
+            ledger.add(new);
+        }
+
         add_one(&self.counters.kept);
         Ok(())
     }
@@ -116,31 +150,42 @@ impl HintAccount {
     }
 
     /// Ends a write without a change of the ledger. The row was counted when it was admitted, or its removal failed.
-    pub(super) fn end(&self) {
+    pub(super) fn end_write(&self) {
         self.ledger.lock().end();
     }
 
     /// Ends the removal of a delivered hint, which is now durable.
-    pub(super) fn removed(&self, hint: &QueuedHint) {
+    pub(super) fn finish_removal(&self, hint: &QueuedHint) {
         let mut ledger = self.ledger.lock();
         ledger.end();
-        hint.removes.into_iter().for_each(|entry| ledger.remove(entry));
+        if let Some(removed) = hint.removes {
+            ledger.remove(removed);
+        }
         add_one(&self.counters.forgotten);
     }
 
     /// The time when the oldest hint of the partition, or of all partitions, was stored.
     pub(super) fn oldest(&self, partitions: PartitionCount, partition: Option<PartitionId>) -> Option<u64> {
         // A hint that could not be counted may be of any partition and any age.
-        if self.is_certain() { self.ledger.lock().oldest(partitions, partition) } else { Some(0) }
+        if !self.is_certain() {
+            return Some(0);
+        }
+        self.ledger.lock().oldest(partitions, partition)
     }
 
-    /// Takes back a row that was admitted but not written.
-    pub(super) fn take_back(&self, hint: &QueuedHint) {
+    /// Undoes the admission of a hint that was not written. `replaced` is the old hint, which therefore still exists.
+    pub(super) fn take_back(&self, admitted: Option<HintEntry>, replaced: Option<HintEntry>) {
         let mut ledger = self.ledger.lock();
         ledger.end();
-        // In the other order, the slice could seem empty in between, and forget the age of another hint (H5).
-        hint.removes.into_iter().for_each(|entry| ledger.add(entry));
-        hint.adds.into_iter().for_each(|entry| ledger.remove(entry));
+
+        // The old hint is added first. In the other order, the ledger's slice of the ring could seem empty in between,
+        // and forget the age of another hint (H5).
+        if let Some(replaced) = replaced {
+            ledger.add(replaced);
+        }
+        if let Some(admitted) = admitted {
+            ledger.remove(admitted);
+        }
     }
 
     pub(in crate::store) fn counts(&self) -> Vec<(NodeId, HintCount)> {
@@ -150,7 +195,8 @@ impl HintAccount {
 
 /// Counts the hints up to the first error.
 fn count(engine: &dyn Engine) -> (Ledger, Result<(), EngineError>) {
-    let (mut ledger, mut from) = (Ledger::default(), Vec::new());
+    let mut ledger = Ledger::default();
+    let mut from = Vec::new();
     loop {
         let rows = match engine.scan(Keyspace::Hints, &from, None, ROWS_AT_ONCE) {
             Ok(rows) => rows,
@@ -158,12 +204,19 @@ fn count(engine: &dyn Engine) -> (Ledger, Result<(), EngineError>) {
         };
         let Some((last, _)) = rows.last() else { return (ledger, Ok(())) };
         from = [last, &[0][..]].concat();
-        rows.iter().filter_map(|(row, value)| entry_of(row, value)).for_each(|entry| ledger.add(entry));
+
+        for entry in rows.iter().filter_map(|(row, value)| entry_of(row, value)) {
+            ledger.add(entry);
+        }
     }
 }
 
+/// The ledger's entry for a stored hint. `None` if its row key or its header is damaged.
 fn entry_of(row: &Bytes, value: &[u8]) -> Option<HintEntry> {
-    let target = row.get(..16)?.try_into().ok().map(u128::from_be_bytes)?;
-    let (token, since_us) = (row::token_of(row)?, row::since(value)?);
-    Some(HintEntry { target: NodeId(target), token, bytes: (row.len() + value.len()) as u64, since_us })
+    Some(HintEntry {
+        target: row::target_of(row)?,
+        token: row::token_of(row)?,
+        since_us: row::since_us(value)?,
+        bytes: (row.len() + value.len()) as u64,
+    })
 }

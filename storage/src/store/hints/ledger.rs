@@ -1,7 +1,14 @@
-//! The number, size and age of the hints per target. The ledger is in memory and is counted when the store is opened.
+//! Tracks the number, size and age of the stored hints, so that the size limit and the search for the oldest hint need
+//! not read the disk. The ledger is in memory, and is built from the stored hints when the store is opened.
 //!
-//! A queued hint counts until its write fails. A hint that is being removed counts until the removal is durable. A hint
-//! that may exist is therefore never missed by the size limit or by the search for the oldest hint.
+//! The ledger never misses a hint that may exist. A queued hint counts unless its write fails, and a hint that is being
+//! removed counts until the removal is durable.
+//!
+//! A count may be negative for a moment, if writes that build on each other fail:
+//!
+//! 1. Hint A is queued and added. Hint B replaces it in the queue, so A is removed and B is added.
+//! 2. A's write fails, and A is removed a second time. Its counts are now negative.
+//! 3. B's write fails too, so A is added again and B is removed. All counts are back at zero.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +16,8 @@ use rondo_ring::{NodeId, PartitionCount, PartitionId, Token};
 
 /// The resolution of ages: 2²⁰ µs, about a second.
 const AGE_SHIFT: u32 = 20;
-/// The ring is divided into as many slices as there can be partitions.
+/// The ring is divided into as many slices as there can be partitions, so that every partition consists of whole
+/// slices.
 const SLICE_SHIFT: u32 = 64 - PartitionCount::MAX.trailing_zeros();
 
 /// The properties of a hint that the ledger counts.
@@ -36,15 +44,13 @@ pub struct HintCount {
 struct TargetTotals {
     count: i64,
     bytes: i64,
-    /// The number of hints per second in which they were stored. A count may be negative for a moment, because a failed
-    /// write can be removed before it is added.
+    /// The number of hints for each second in which they were stored.
     by_age: BTreeMap<u64, i64>,
 }
 
 /// The hints in one slice of the ring. After a removal `oldest_us` may be too early, but never too late.
 #[derive(Debug, Default)]
 struct Slice {
-    /// It may be negative for a moment, like those by age.
     count: i64,
     oldest_us: u64,
 }
@@ -55,7 +61,7 @@ pub(super) struct Ledger {
     targets: BTreeMap<NodeId, TargetTotals>,
     slices: BTreeMap<u16, Slice>,
     bytes: i64,
-    /// The number of rows being written.
+    /// The number of hint rows that are being written or removed.
     writing: usize,
     /// The number of row writes that were ever begun.
     begun: u64,
@@ -84,35 +90,44 @@ impl Ledger {
     }
 
     pub(super) fn add(&mut self, entry: HintEntry) {
-        self.change(entry, 1);
-        let slice = self.slices.entry(slice_of(entry.token)).or_default();
+        self.change_totals(entry, 1);
+
+        let index = slice_of(entry.token);
+        let slice = self.slices.entry(index).or_default();
         slice.oldest_us = if slice.count <= 0 { entry.since_us } else { slice.oldest_us.min(entry.since_us) };
         slice.count += 1;
+
+        // The count was negative before.
         if slice.count == 0 {
-            self.slices.remove(&slice_of(entry.token));
+            self.slices.remove(&index);
         }
     }
 
     pub(super) fn remove(&mut self, entry: HintEntry) {
-        self.change(entry, -1);
-        let slice = slice_of(entry.token);
-        let left = self.slices.entry(slice).or_default();
-        left.count -= 1;
-        if left.count == 0 {
-            self.slices.remove(&slice);
+        self.change_totals(entry, -1);
+
+        let index = slice_of(entry.token);
+        let slice = self.slices.entry(index).or_default();
+        slice.count -= 1;
+        if slice.count == 0 {
+            self.slices.remove(&index);
         }
     }
 
-    fn change(&mut self, entry: HintEntry, sign: i64) {
+    /// Adds a hint to the totals if `sign` is 1, or subtracts it if `sign` is -1.
+    fn change_totals(&mut self, entry: HintEntry, sign: i64) {
         let bytes = sign * entry.bytes as i64;
         self.bytes += bytes;
+
         let target = self.targets.entry(entry.target).or_default();
         target.count += sign;
         target.bytes += bytes;
+
         let second = entry.since_us >> AGE_SHIFT;
-        let kept = target.by_age.entry(second).or_default();
-        *kept += sign;
-        if *kept == 0 {
+        let count_in_second = target.by_age.entry(second).or_default();
+        *count_in_second += sign;
+
+        if *count_in_second == 0 {
             target.by_age.remove(&second);
         }
         if target.count == 0 && target.by_age.is_empty() {
@@ -125,7 +140,7 @@ impl Ledger {
         self.bytes.max(0) as u64
     }
 
-    /// Replaces the totals with counted ones.
+    /// Replaces the totals with those from a new count of the stored hints.
     pub(super) fn replace(&mut self, counted: Self) {
         *self = Self { writing: self.writing, begun: self.begun, ..counted };
     }
@@ -140,12 +155,7 @@ impl Ledger {
     }
 
     pub(super) fn targets(&self) -> Vec<(NodeId, HintCount)> {
-        let count = |target: &TargetTotals| HintCount {
-            count: target.count.max(0) as u64,
-            bytes: target.bytes.max(0) as u64,
-            oldest_us: target.by_age.keys().next().map_or(0, |second| second << AGE_SHIFT),
-        };
-        self.targets.iter().map(|(&node, target)| (node, count(target))).collect()
+        self.targets.iter().map(|(&node, totals)| (node, totals.hint_count())).collect()
     }
 
     /// The time when the oldest hint of the partition, or of all partitions, was stored.
@@ -156,6 +166,17 @@ impl Ledger {
         };
         let slices = self.slices.range(slice_of(first)..=slice_of(last));
         slices.map(|(_, slice)| slice.oldest_us).min()
+    }
+}
+
+impl TargetTotals {
+    fn hint_count(&self) -> HintCount {
+        let oldest_second = self.by_age.keys().next().copied().unwrap_or(0);
+        HintCount {
+            count: self.count.max(0) as u64,
+            bytes: self.bytes.max(0) as u64,
+            oldest_us: oldest_second << AGE_SHIFT,
+        }
     }
 }
 

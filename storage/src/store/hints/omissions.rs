@@ -1,4 +1,7 @@
-//! The writes that other nodes have missed, and for which this node keeps no hint. Only anti-entropy brings them there.
+//! Remembers which nodes have missed writes for which this node keeps no hint, for example because there was no room.
+//!
+//! Hinted handoff cannot deliver such an *omitted* write. Only anti-entropy can bring it to the node. The caller reads
+//! the [omissions](Hints::omissions), repairs the node, and then [clears](Hints::make_up_for) those that it had read.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +10,14 @@ use rondo_ring::NodeId;
 
 use crate::store::Hints;
 
-/// Writes without a hint, for one node.
+/// The writes that one node has missed, and for which no hint is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Omission {
     /// The time of the first one, in µs since 1970.
     pub first_us: u64,
     /// The time of the last one.
     last_us: u64,
+    /// Their number. It shows whether more writes were omitted during a repair.
     count: u64,
 }
 
@@ -25,14 +29,22 @@ impl Omissions {
     pub(super) fn note(&self, target: NodeId, at_us: u64) {
         let mut all = self.0.lock();
         let known = all.entry(target).or_insert(Omission { first_us: at_us, last_us: at_us, count: 0 });
-        *known = Omission { first_us: known.first_us.min(at_us), last_us: at_us, count: known.count + 1 };
+
+        known.first_us = known.first_us.min(at_us);
+        known.last_us = at_us;
+        known.count += 1;
     }
 
-    fn end(&self, target: NodeId, sent: Omission) {
+    /// Forgets the omitted writes that a repair has covered. `repaired` is the node's entry from before the repair.
+    fn end(&self, target: NodeId, repaired: Omission) {
         let mut all = self.0.lock();
-        match all.get_mut(&target) {
-            Some(known) if known.count != sent.count => known.first_us = sent.last_us,
-            _ => drop(all.remove(&target)),
+        let Some(known) = all.get_mut(&target) else { return };
+
+        if known.count == repaired.count {
+            all.remove(&target);
+        } else {
+            // More writes were omitted meanwhile, after the last one that was repaired.
+            known.first_us = repaired.last_us;
         }
     }
 }
@@ -48,7 +60,8 @@ impl Hints<'_> {
         self.account.omissions.note(target, at_us);
     }
 
-    /// Notes that a node has got these writes in another way. Those that were omitted since stay noted.
+    /// Notes that a node has received the writes of `omission` in another way. Writes that were omitted since stay
+    /// noted.
     pub fn make_up_for(&self, target: NodeId, omission: Omission) {
         self.account.omissions.end(target, omission);
     }

@@ -1,4 +1,7 @@
-//! Reads hints: page by page for a target, or all at once for a key.
+//! Reads stored hints: page by page for hinted handoff, by key for a sloppy read, and by range of tokens for a listing.
+//!
+//! The rows of hints are sorted by their target, the node that they are kept for, and then by key. So the hints for one
+//! target are one range, whereas the hints for one key take a look-up for each target.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId, Token};
@@ -22,6 +25,7 @@ impl Hints<'_> {
         let mut page = HintPage::default();
         let (mut from, to) = row::bounds(target, after);
         let mut bytes = 0;
+
         while page.hints.len() < rows_max && bytes < bytes_max {
             let wanted = (rows_max - page.hints.len()).min(ROWS_AT_ONCE);
             let rows = self.core.engine.scan(Keyspace::Hints, &from, to.as_deref(), wanted);
@@ -30,13 +34,17 @@ impl Hints<'_> {
                 page.complete = true;
                 break;
             }
+
             for (row, value) in rows {
                 if bytes >= bytes_max {
                     break;
                 }
+
+                // The caller continues after the object's row key, which follows the target in the hint's row key.
                 page.last = Some(row.slice(size_of::<NodeId>()..));
-                bytes += row.len() + value.len();
                 from = [&row, &[0][..]].concat();
+                bytes += row.len() + value.len();
+
                 match hint_of(&row, &value) {
                     Some(hint) => page.hints.push(hint),
                     None => self.core.counters.note_damage(),
@@ -54,10 +62,13 @@ impl Hints<'_> {
         let visited = self.visit_keys((Token(0), Token(u64::MAX)), EXAMINED_MAX, |key| {
             has_some |= key.bucket() == bucket;
         });
+
+        // If not all hints could be examined, one of the others may be for the bucket.
         has_some || visited.is_err()
     }
 
-    /// Visits the key of each hint from one token through another, once for each target. Fails if there are more than `max`.
+    /// Visits the key of each hint between two tokens, both inclusive. A key is visited once for each of its targets.
+    /// Fails if there are more than `max` hints, or if some hints cannot be read.
     pub(in crate::store) fn visit_keys(
         &self,
         (first, last): (Token, Token),
@@ -67,18 +78,23 @@ impl Hints<'_> {
         if !self.account.is_certain() {
             return Err(StoreError::Damaged);
         }
-        let mut left = max;
+
+        let mut remaining = max;
         for (target, _) in self.account.counts() {
+            // The name of a bucket follows the token, and never begins with 0xff. So `to` is above all keys of `last`.
             let mut from = row::row_of(target, &first.0.to_be_bytes());
-            // The name of a bucket follows the token, and never begins with this byte.
             let to = row::row_of(target, &[&last.0.to_be_bytes()[..], &[0xff]].concat());
+
             loop {
                 let rows = self.core.engine.scan(Keyspace::Hints, &from, Some(&to), ROWS_AT_ONCE);
                 let rows = rows.map_err(|error| self.core.counters.damaged_or(error))?;
-                let Some((end, _)) = rows.last() else { break };
-                from = [end, &[0][..]].concat().into();
-                left = left.checked_sub(rows.len()).ok_or(StoreError::HintsFull)?;
-                rows.iter().filter_map(|(row, _)| row::names(row)).for_each(|(_, key)| visit(&key));
+                let Some((last_row, _)) = rows.last() else { break };
+                from = [last_row, &[0][..]].concat().into();
+
+                remaining = remaining.checked_sub(rows.len()).ok_or(StoreError::HintsFull)?;
+                for (_, key) in rows.iter().filter_map(|(row, _)| row::target_and_key(row)) {
+                    visit(&key);
+                }
             }
         }
         Ok(())
@@ -93,37 +109,42 @@ impl Hints<'_> {
     /// The published hints for a key, whatever the topology. For inspections and tests.
     pub fn stored(&self, key: &Key) -> KeyHints {
         let core = self.core;
-        let mut hinted = KeyHints { stored: Stored::Missing, targets: Vec::new() };
-        let (mut merged, mut found, mut lacks_some) = (Object::default(), None, !self.account.is_certain());
+        let mut targets = Vec::new();
+        let mut merged = Object::default();
+        let mut envelope = None;
+        let mut lacks_some = !self.account.is_certain();
+
         for (target, _) in self.account.counts() {
-            let value = match core.engine.get(Keyspace::Hints, &row::row_of(target, key.row())) {
+            let hint = match core.engine.get(Keyspace::Hints, &row::row_of(target, key.row())) {
                 Ok(None) => continue,
                 Ok(Some(value)) => row::decode(&value).ok_or(StoreError::Damaged),
                 Err(error) => Err(core.counters.damaged_or(error)),
             };
-            hinted.targets.push(target);
-            match value {
-                Ok(held) => {
-                    merged.merge(held.object);
-                    found = Some(match found {
-                        None => held.envelope,
-                        Some(_) => merged.encode(),
-                    });
-                }
-                Err(_) => lacks_some = true,
-            }
+            targets.push(target);
+
+            let Ok(hint) = hint else {
+                lacks_some = true;
+                continue;
+            };
+
+            // A single hint is returned as it is stored. Only a merge of several has to be encoded.
+            merged.merge(hint.object);
+            envelope = if envelope.is_none() { Some(hint.envelope) } else { Some(merged.encode()) };
         }
-        hinted.stored = match (found, lacks_some) {
-            (found, true) => Stored::Unknown(found),
-            (Some(envelope), false) => Stored::Found(envelope),
-            (None, false) => Stored::Missing,
+
+        let stored = match envelope {
+            _ if lacks_some => Stored::Unknown(envelope),
+            Some(envelope) => Stored::Found(envelope),
+            None => Stored::Missing,
         };
-        hinted
+        KeyHints { stored, targets }
     }
 }
 
+/// Decodes a hint's row for delivery. `None` if it is damaged.
 fn hint_of(row: &Bytes, value: &Bytes) -> Option<Hint> {
-    let (_, key) = row::names(row)?;
-    let held = row::decode(value)?;
-    Some(Hint { key, digest: Object::digest(&held.envelope)?, object: held.envelope, since_us: held.since_us })
+    let (_, key) = row::target_and_key(row)?;
+    let stored = row::decode(value)?;
+    let digest = Object::digest(&stored.envelope)?;
+    Some(Hint { key, digest, object: stored.envelope, since_us: stored.since_us })
 }

@@ -1,4 +1,11 @@
-//! The encoding of stored hints (`docs/internals/formats.md`).
+//! Encodes and decodes the rows in which hints are stored (`docs/internals/formats.md`).
+//!
+//! ```text
+//! key:   target node (16 bytes, big-endian) ‖ row key of the object, which begins with its token (8 bytes)
+//! value: format (1 byte) ‖ time in µs since 1970 (8 bytes) ‖ checksum of both (8 bytes) ‖ envelope
+//! ```
+//!
+//! The time and the checksum are little-endian. The envelope has its own checksum.
 
 use bytes::Bytes;
 use rondo_ring::{NodeId, Token};
@@ -8,10 +15,10 @@ use crate::Key;
 use crate::versions::Object;
 
 const FORMAT: u8 = 1;
-/// The length of the format and the time. Their checksum follows.
-const TIMED: usize = 9;
-pub(super) const HEADER: usize = TIMED + 8;
-const TARGET: usize = size_of::<NodeId>();
+/// The length of the format and the time, which the header's checksum covers.
+const CHECKSUMMED_BYTES: usize = 9;
+const HEADER_BYTES: usize = CHECKSUMMED_BYTES + size_of::<u64>();
+const TARGET_BYTES: usize = size_of::<NodeId>();
 
 /// The row key of a hint: target (16 bytes, big-endian) ‖ row key of the object.
 pub(super) fn row_of(target: NodeId, row: &[u8]) -> Bytes {
@@ -28,14 +35,22 @@ pub(super) fn bounds(target: NodeId, after: Option<&[u8]>) -> (Vec<u8>, Option<V
 }
 
 /// The target and the object's key in a hint's row key. `None` if it is invalid.
-pub(super) fn names(row: &Bytes) -> Option<(NodeId, Key)> {
-    let target = row.get(..TARGET)?.try_into().ok().map(u128::from_be_bytes)?;
-    Some((NodeId(target), Key::from_row(row.slice(TARGET..)).ok()?))
+pub(super) fn target_and_key(row: &Bytes) -> Option<(NodeId, Key)> {
+    let target = target_of(row)?;
+    let key = Key::from_row(row.slice(TARGET_BYTES..)).ok()?;
+    Some((target, key))
+}
+
+/// The target in a hint's row key. The rest of the key is not checked.
+pub(super) fn target_of(row: &[u8]) -> Option<NodeId> {
+    let target = row.first_chunk()?;
+    Some(NodeId(u128::from_be_bytes(*target)))
 }
 
 /// The token in a hint's row key. The rest of the key is not checked.
 pub(super) fn token_of(row: &[u8]) -> Option<Token> {
-    Some(Token(u64::from_be_bytes(row.get(TARGET..TARGET + 8)?.try_into().ok()?)))
+    let token = row.get(TARGET_BYTES..)?.first_chunk()?;
+    Some(Token(u64::from_be_bytes(*token)))
 }
 
 /// A stored hint.
@@ -47,8 +62,16 @@ pub(in crate::store) struct StoredHint {
     pub(super) object: Object,
 }
 
+impl StoredHint {
+    /// The length of the row's value.
+    pub(super) fn value_bytes(&self) -> usize {
+        HEADER_BYTES + self.envelope.len()
+    }
+}
+
+/// Encodes the value of a hint's row.
 pub(super) fn encode(since_us: u64, envelope: &[u8]) -> Bytes {
-    let mut value = Vec::with_capacity(HEADER + envelope.len());
+    let mut value = Vec::with_capacity(HEADER_BYTES + envelope.len());
     value.push(FORMAT);
     value.extend_from_slice(&since_us.to_le_bytes());
     value.extend_from_slice(&xxh3_64(&value).to_le_bytes());
@@ -57,17 +80,23 @@ pub(super) fn encode(since_us: u64, envelope: &[u8]) -> Bytes {
 }
 
 /// The time in the header of a stored hint. `None` if the header is damaged or has another format.
-pub(super) fn since(value: &[u8]) -> Option<u64> {
-    let (timed, sum) = (value.get(..TIMED)?, value.get(TIMED..HEADER)?);
-    let whole = timed[0] == FORMAT && sum == xxh3_64(timed).to_le_bytes();
-    whole.then(|| u64::from_le_bytes(timed[1..].try_into().expect("the time has eight bytes")))
+pub(super) fn since_us(value: &[u8]) -> Option<u64> {
+    let header = value.get(..HEADER_BYTES)?;
+    let (checksummed, checksum) = header.split_at(CHECKSUMMED_BYTES);
+    if checksummed[0] != FORMAT || checksum != xxh3_64(checksummed).to_le_bytes() {
+        return None;
+    }
+
+    let time = checksummed[1..].try_into().expect("the time has eight bytes");
+    Some(u64::from_le_bytes(time))
 }
 
 /// Decodes a stored hint. `None` if it is damaged.
 pub(super) fn decode(value: &Bytes) -> Option<StoredHint> {
-    let since_us = since(value)?;
-    let envelope = value.slice(HEADER..);
-    Some(StoredHint { since_us, object: Object::decode(&envelope).ok()?, envelope })
+    let since_us = since_us(value)?;
+    let envelope = value.slice(HEADER_BYTES..);
+    let object = Object::decode(&envelope).ok()?;
+    Some(StoredHint { since_us, envelope, object })
 }
 
 #[cfg(test)]
@@ -83,8 +112,8 @@ mod tests {
         object.encode()
     }
 
-    /// The format must stay as documented in `docs/internals/formats.md`: a hint stored by an earlier build must still be
-    /// delivered.
+    /// The format must stay as documented in `docs/internals/formats.md`: a hint stored by an earlier build must still
+    /// be delivered.
     #[test]
     fn the_format_is_the_documented_one() {
         let value = encode(0x0102_0304_0506_0708, b"envelope");
@@ -94,7 +123,7 @@ mod tests {
         let key = Key::new("b", "k").unwrap();
         let row = row_of(NodeId(0xab), key.row());
         assert_eq!((row[15], &row[16..]), (0xab, &key.row()[..]));
-        assert_eq!(names(&row), Some((NodeId(0xab), key.clone())));
+        assert_eq!(target_and_key(&row), Some((NodeId(0xab), key.clone())));
         assert_eq!(token_of(&row), Some(key.token()));
     }
 
@@ -107,7 +136,7 @@ mod tests {
             changed[at] ^= 1;
             assert!(decode(&changed.into()).is_none(), "byte {at}");
         }
-        assert!(decode(&Bytes::new()).is_none() && names(&Bytes::from_static(b"short")).is_none());
+        assert!(decode(&Bytes::new()).is_none() && target_and_key(&Bytes::from_static(b"short")).is_none());
     }
 
     #[test]

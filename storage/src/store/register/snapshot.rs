@@ -1,4 +1,7 @@
-//! The registers of this disk as they were at one moment, for a backup.
+//! Lets a backup read the registers of this disk as they were at one moment, while writes go on.
+//!
+//! A snapshot can look up a row, but cannot list rows. The backup finds the keys by scanning the current rows instead.
+//! That scan misses no key of the snapshot, because no register is reaped while a snapshot exists.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,7 +13,7 @@ use crate::store::directory::disk_space::AllowedWrites;
 use crate::store::{Registers, StoreCore, StoreError};
 use crate::versions::Object;
 
-/// While a snapshot exists, no register is reaped. So a scan of the current rows finds every key that it has.
+/// The registers of this disk at one moment. No register is reaped while it exists.
 ///
 /// It keeps the engine's files of that moment open, and so delays the reuse of their space.
 pub struct RegisterSnapshot {
@@ -46,9 +49,12 @@ impl RegisterSnapshot {
 impl Drop for RegisterSnapshot {
     fn drop(&mut self) {
         self.core.registers.snapshots.fetch_sub(1, Ordering::SeqCst);
-        // Reaping has passed over the registers.
+
+        // Reaping has skipped the registers while the snapshot existed, so it has to visit every partition again.
         if let Some(serving) = self.core.serving.get() {
-            serving.trees.partitions().all().for_each(|partition| serving.stable.set_due(partition));
+            for partition in serving.trees.partitions().all() {
+                serving.stable.set_due(partition);
+            }
         }
     }
 }

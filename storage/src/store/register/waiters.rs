@@ -1,11 +1,16 @@
 //! Keeps requests from starving on a key that transactions lock one after the other (N14).
 //!
-//! A request that meets an intent polls, and the first one to arrive after the intent has gone gets the key. That can be a
-//! newcomer every time. So the leader remembers whom it has turned away. Once a request has been overtaken, later
-//! transactions are told that the key is still locked, until that request has come back. A transaction that was aborted has
-//! waited for its keys once already, so it goes before all that were not.
+//! A request that finds a key locked by an intent polls the leader. The first request to arrive after the intent has
+//! gone gets the key, and that could be a newcomer every time. So the leader remembers the requests that it turned
+//! away:
 //!
-//! This only delays requests, so it is kept in memory, and a new leader begins without it.
+//! 1. Ann's request finds the key locked by T1, and is noted as a waiter.
+//! 2. T1 ends, and T2 locks the key before Ann polls again. Her next poll finds T2's intent: she has been *overtaken*.
+//! 3. T2 ends, and T3 arrives. It is told that the key is still locked, until Ann has come back.
+//!
+//! A transaction that was aborted has waited for its keys once already, so it goes before all that were not.
+//!
+//! This only delays requests, so the waiters are kept in memory, and a new leader begins without any.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -20,76 +25,91 @@ use crate::Key;
 use crate::versions::intent::{Lock, Prepare, Role, Serial};
 use crate::versions::row::register::{Kept, Operation, RegisterOutcome, Verdict};
 
+/// The most keys whose waiters are remembered.
 const KEYS_MAX: usize = 1_000;
-/// For each key. Single writes lock nothing, so those that find no room pass while the key is kept free for another one.
+/// The most waiters for each key. A single write locks nothing, so one that finds no room in the queue can still pass
+/// while the key is kept free for another request.
 const WAITERS_MAX: usize = 16;
-/// A request that has not polled for so long has ended.
+/// A request that has not polled for this long is taken to have ended.
 const ABSENCE_MAX: Duration = Duration::from_millis(250);
 
 /// The requests that wait for each busy key, in the order of their turns.
 #[derive(Default)]
 pub(in crate::store) struct Waiters(OnceLock<Cache<Bytes, Arc<Mutex<Vec<Waiter>>>>>);
 
-/// A request for a key.
+/// Identifies a request across its polls.
 #[derive(Clone, Copy)]
-struct Request {
+struct Requester {
     write_id: u64,
+    /// Whether it is a transaction that was aborted, and is now attempted again.
     was_aborted: bool,
 }
 
+/// A request that was turned away.
 struct Waiter {
-    request: Request,
-    /// The intent that it has met last.
-    met: Serial,
-    /// The key stands idle until its next holder polls, so a request that was not overtaken yet takes its chance.
+    request: Requester,
+    /// The latest intent that has blocked it.
+    blocked_by: Serial,
+    /// Whether another transaction has got the key while it waited. Only then is the key kept free for it, because a
+    /// key that is kept free stands idle until the waiter polls.
     was_overtaken: bool,
     polled_at: Duration,
 }
 
 impl Waiters {
-    /// Returns the verdict, or `Locked` if the request is a transaction that has to let another request go first. Call it with
-    /// the key locked. `now` returns the time on the steady clock.
+    /// Returns the verdict, or `Locked` if the request is a transaction that has to let another request go first. Call
+    /// it with the key locked. `now` returns the time on the steady clock.
     pub(super) fn arbitrate<'a>(
         &self,
         proposal: &Proposal,
         verdict: Verdict<'a>,
         now: impl Fn() -> Duration,
     ) -> Verdict<'a> {
-        let Some(request) = Request::of(proposal) else { return verdict };
+        let Some(request) = Requester::of(proposal) else { return verdict };
+
         if let Verdict::Keep(Kept { outcome: RegisterOutcome::Locked(lock), .. }) = &verdict {
-            note(&mut self.queue_of(&proposal.key).lock(), request, lock.serial, now());
+            note_waiter(&mut self.queue_of(&proposal.key).lock(), request, lock.serial, now());
             return verdict;
         }
+
         let Some(queue) = self.0.get().and_then(|keys| keys.get(proposal.key.row())) else { return verdict };
-        let (mut queue, now) = (queue.lock(), now());
-        let takes_key = matches!((&proposal.operation, &verdict), (Operation::Prepare(_), Verdict::Write(_)));
-        match starving_before(&queue, request, now) {
-            // An earlier attempt may have laid the intent on other replicas, and must be completed.
-            Some(serial) if takes_key && proposal.attempted_after.is_none() => {
-                reached("keys kept for a waiter");
-                note(&mut queue, request, serial, now);
-                // That intent is gone, so an attempt to resolve it does nothing.
-                Verdict::locked(Lock { serial, role: Role::Undecided })
-            }
-            _ => {
-                queue.retain(|waiter| waiter.request.write_id != request.write_id);
-                verdict
-            }
+        let mut queue = queue.lock();
+        let now = now();
+
+        // An earlier attempt may have written the intent on other replicas. It must be completed, so it never waits.
+        let locks_key = matches!((&proposal.operation, &verdict), (Operation::Prepare(_), Verdict::Write(_)));
+        let may_wait = locks_key && proposal.attempted_after.is_none();
+
+        if let Some(serial) = blocker_of_starving_waiter(&queue, request, now)
+            && may_wait
+        {
+            reached("keys kept for a waiter");
+            note_waiter(&mut queue, request, serial, now);
+
+            // The response names an intent that is gone, so an attempt to resolve it does nothing.
+            return Verdict::locked(Lock { serial, role: Role::Undecided });
         }
+
+        queue.retain(|waiter| waiter.request.write_id != request.write_id);
+        verdict
     }
 
+    /// Returns the key's queue of waiters, and creates it if there is none.
     fn queue_of(&self, key: &Key) -> Arc<Mutex<Vec<Waiter>>> {
         let keys = self.0.get_or_init(|| Cache::new(KEYS_MAX));
-        keys.get(key.row()).unwrap_or_else(|| {
-            let queue = Arc::default();
-            // A copy, because the key may be a slice of a large network buffer.
-            keys.insert(Bytes::copy_from_slice(key.row()), Arc::clone(&queue));
-            queue
-        })
+        if let Some(queue) = keys.get(key.row()) {
+            return queue;
+        }
+
+        // The key is copied, because it may be a slice of a large network buffer.
+        let queue = Arc::default();
+        keys.insert(Bytes::copy_from_slice(key.row()), Arc::clone(&queue));
+        queue
     }
 }
 
-impl Request {
+impl Requester {
+    /// `None` for a request that carries no change, such as a read.
     fn of(proposal: &Proposal) -> Option<Self> {
         let was_aborted = match &proposal.operation {
             Operation::Prepare(prepare) => prepare.attempt & Prepare::AFTER_ABORT != 0,
@@ -98,12 +118,17 @@ impl Request {
         Some(Self { write_id: proposal.change()?.metadata.write_id, was_aborted })
     }
 
-    /// Its index in the queue, or the one that it would get.
-    fn place_in(self, queue: &[Waiter]) -> usize {
-        let is_ahead = |waiter: &&Waiter| {
-            waiter.request.write_id != self.write_id && (waiter.request.was_aborted || !self.was_aborted)
-        };
-        queue.iter().take_while(is_ahead).count()
+    /// The request's index in the queue, or the index that it would get: behind all others, except that an aborted
+    /// transaction goes before the requests that were not aborted.
+    fn position_in(self, queue: &[Waiter]) -> usize {
+        queue.iter().take_while(|waiter| waiter.request.goes_before(self)).count()
+    }
+
+    /// Whether this waiting request stays ahead of one that arrives now.
+    fn goes_before(self, arriving: Self) -> bool {
+        let is_same = self.write_id == arriving.write_id;
+        let has_lower_priority = arriving.was_aborted && !self.was_aborted;
+        !is_same && !has_lower_priority
     }
 }
 
@@ -117,23 +142,30 @@ impl Waiter {
     }
 }
 
-/// Notes that a request was turned away because of this intent.
-fn note(queue: &mut Vec<Waiter>, request: Request, met: Serial, now: Duration) {
+/// Notes that a request was turned away because of this intent, and forgets the waiters that have ended.
+fn note_waiter(queue: &mut Vec<Waiter>, request: Requester, blocked_by: Serial, now: Duration) {
     if let Some(waiter) = queue.iter_mut().find(|waiter| waiter.request.write_id == request.write_id) {
-        waiter.was_overtaken |= met > waiter.met;
-        waiter.met = met.max(waiter.met);
+        if blocked_by > waiter.blocked_by {
+            waiter.was_overtaken = true;
+            waiter.blocked_by = blocked_by;
+        }
         waiter.polled_at = now;
     } else {
-        queue.insert(request.place_in(queue), Waiter { request, met, was_overtaken: false, polled_at: now });
+        let waiter = Waiter { request, blocked_by, was_overtaken: false, polled_at: now };
+        queue.insert(request.position_in(queue), waiter);
     }
 
     queue.retain(|waiter| waiter.is_present(now));
     queue.truncate(WAITERS_MAX);
 }
 
-/// If a request that goes before this one is starving: the intent that it has met last.
-fn starving_before(queue: &[Waiter], request: Request, now: Duration) -> Option<Serial> {
-    let ahead = &queue[..request.place_in(queue)];
+/// If a waiter ahead of this request is starving, returns the latest intent that has blocked that waiter.
+fn blocker_of_starving_waiter(queue: &[Waiter], request: Requester, now: Duration) -> Option<Serial> {
+    let ahead = &queue[..request.position_in(queue)];
     let starving = ahead.iter().find(|waiter| waiter.is_starving() && waiter.is_present(now))?;
-    (!mutant("lets waiters be overtaken")).then_some(starving.met)
+
+    if mutant("lets waiters be overtaken") {
+        return None;
+    }
+    Some(starving.blocked_by)
 }

@@ -1,17 +1,18 @@
-//! Leases: a leader answers reads from its own copy, without asking any other replica.
+//! Leases let the leader of a register serve reads from its own copy, without asking any other replica.
 //!
-//! A majority of the replicas grants the leader a lease. While it lasts, they promise no new round, so no other leader can
-//! complete a write (Gray and Cheriton, "Leases", SOSP 1989). If a node asks for a promise meanwhile, the lease is not
-//! renewed.
+//! A majority of the replicas grants the leader a lease. While it lasts, they promise no new round, so no other leader
+//! can complete a write (Gray and Cheriton, "Leases", SOSP 1989). If a node asks for a promise meanwhile, the lease is
+//! not renewed.
 //!
-//! - **S9** [`Registers::read_leased`] returns a version only if it is the latest: this node has made sure that a majority has
-//!   it, no later one is in its queue, and the lease lasted *after* the version had been read. A process can be stopped at
-//!   any point, and go on when another node leads.
+//! - **S9** [`Registers::read_leased`] returns a version only if it is the latest: this node has made sure that a
+//!   majority has it, no later one is in its queue, and the lease still lasted *after* the version had been read. The
+//!   last condition is needed because a process can be suspended at any point, and resume when another node leads.
 //!
-//! The leader counts the time from before it asked for the lease, and a replica from when it granted it. The leader also
-//! uses a tenth less. So its lease ends first, unless its clock is slower than that of a replica by a tenth. A replica that
-//! has started, or has taken the place of another one, does not know what was granted before. It waits as long as a lease
-//! lasts.
+//! The leader counts the time from before it asked for the lease, and a replica from when it granted it. The leader
+//! also uses a tenth less. So the leader's lease ends first, unless its clock is slower than a replica's by a tenth.
+//!
+//! A replica that has just started, or has replaced another one, does not know what was granted before. It waits for
+//! the length of a lease before it promises a new round.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -20,7 +21,7 @@ use std::time::Duration;
 use rondo_ring::{Epoch, ReplicationFactor};
 
 use super::latest::KnownVersion;
-use super::{Group, place};
+use super::{Group, index_of};
 use crate::Key;
 use crate::store::{IoMode, Registers, StoreError, Stored};
 use crate::versions::{Object, Round};
@@ -30,40 +31,52 @@ pub const LEASE: Duration = Duration::from_millis(200);
 /// How long the leader relies on the lease, after it has asked for it.
 const LEASE_OF_LEADER: Duration = Duration::from_millis(180);
 
-/// The leases that a replica has granted in a group.
+/// The leases that a replica has granted in a group. The times are on the steady clock.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Granted {
-    /// When the last one ends.
+pub(super) struct GrantedLeases {
+    /// When the last granted lease ends.
     until: Duration,
-    /// When the last one ends that this replica may not know.
+    /// When any lease has ended that was granted before this replica started or took over.
     unknown_until: Duration,
-    /// Until then, a node that wants to lead waits for the end of the last lease.
+    /// No lease is granted before this time, because a candidate is waiting for the last one to end.
     awaited_until: Duration,
 }
 
-impl Granted {
-    /// Notes that this replica may have granted leases that it does not know.
-    pub(super) fn forget(&mut self, now: Duration) {
+impl GrantedLeases {
+    /// Notes that a lease may have been granted just now, without this process knowing of it.
+    pub(super) fn assume_unknown_lease(&mut self, now: Duration) {
         self.unknown_until = now + LEASE;
     }
 }
 
-/// The values of N for which a bucket has leases, as bits. Empty as long as the buckets are not known.
+/// The values of N for which some bucket uses leases, with one bit for each. Unset until the buckets are known.
 #[derive(Default)]
 pub(in crate::store) struct Leases(OnceLock<AtomicU16>);
 
 impl Leases {
+    /// Whether a bucket with this N may use leases. While the buckets are not known, any of them may.
     fn are_used(&self, n: ReplicationFactor) -> bool {
         self.0.get().is_none_or(|factors| factors.load(Ordering::Acquire) & bit(n) != 0)
     }
 
-    /// Returns an error if a lease forbids to promise a new round in this group. No further one is granted then, until the
-    /// node that asks has had the time to ask again.
-    pub(super) fn check(&self, group: Group, granted: &mut Granted, now: Duration) -> Result<(), StoreError> {
-        let unknown = if self.are_used(group.n) { granted.unknown_until } else { Duration::ZERO };
-        let left = granted.until.max(unknown).saturating_sub(now);
-        granted.awaited_until = if left.is_zero() { Duration::ZERO } else { now + 2 * LEASE };
-        if left.is_zero() { Ok(()) } else { Err(StoreError::Leased(left)) }
+    /// Returns an error if a lease forbids the promise of a new round in this group. In that case, no further lease is
+    /// granted until the candidate has had the time to ask again.
+    pub(super) fn check_none_granted(
+        &self,
+        group: Group,
+        granted: &mut GrantedLeases,
+        now: Duration,
+    ) -> Result<(), StoreError> {
+        let unknown_until = if self.are_used(group.n) { granted.unknown_until } else { Duration::ZERO };
+        let remaining = granted.until.max(unknown_until).saturating_sub(now);
+
+        if remaining.is_zero() {
+            granted.awaited_until = Duration::ZERO;
+            return Ok(());
+        }
+
+        granted.awaited_until = now + 2 * LEASE;
+        Err(StoreError::Leased(remaining))
     }
 }
 
@@ -86,37 +99,49 @@ impl Registers<'_> {
     pub fn grant_lease(&self, group: Group, round: Round, planned: Epoch) -> Result<(), StoreError> {
         let serving = self.core.serving()?;
         let token = serving.rounds.token(group)?;
-        // Counted, so that a node which takes the place of this replica begins to wait after this.
-        let accepts = || self.core.accepts_write(token, planned);
-        let _entered = self.core.writes.in_flight.enter(accepts).ok_or(StoreError::Moved)?;
-        // A replica that lacks rows may have forgotten that it follows a later leader. One that does not know of leases would
-        // not wait after a restart.
-        if !self.core.recovery.eligibility.covers_bucket(token, || group.n.get()) || !self.leases.are_used(group.n) {
+
+        // The grant counts as a write in flight. A node that replaces this replica therefore begins its wait for
+        // unknown leases only after the grant.
+        let passes_fence = || self.core.accepts_write(token, planned);
+        let _entered = self.core.writes.in_flight.enter(passes_fence).ok_or(StoreError::Moved)?;
+
+        // A replica that lacks rows may have forgotten that it follows a later leader.
+        if !self.core.recovery.eligibility.covers_bucket(token, || group.n.get()) {
             return Err(StoreError::Distrusted);
         }
-        let own = &mut serving.rounds.of(group.partition)[place(group)];
-        own.follows(round)?;
-        let now = self.core.clock.steady();
-        if own.granted.awaited_until > now {
-            return Err(StoreError::Leased(own.granted.until.saturating_sub(now)));
+
+        // A replica that does not know that a bucket uses leases would not wait for this one after a restart.
+        if !self.leases.are_used(group.n) {
+            return Err(StoreError::Distrusted);
         }
-        own.granted.until = now + LEASE;
+
+        let rounds = &mut serving.rounds.lock(group.partition)[index_of(group)];
+        rounds.check_follows(round)?;
+
+        let now = self.core.clock.steady();
+        if rounds.granted.awaited_until > now {
+            return Err(StoreError::Leased(rounds.granted.until.saturating_sub(now)));
+        }
+
+        rounds.granted.until = now + LEASE;
         Ok(())
     }
 
-    /// Begins a lease that a majority has granted. `asked_at`: the time before it was asked.
+    /// Begins a lease that a majority has granted. `asked_at` is the steady time from before the leader asked for it.
     pub fn begin_lease(&self, group: Group, round: Round, asked_at: Duration) {
         let Some(serving) = self.core.serving.get() else { return };
-        let leading = &mut serving.rounds.of(group.partition)[place(group)].leading;
-        if let Some(leading) = leading.as_mut().filter(|leading| leading.round == round) {
+        let rounds = &mut serving.rounds.lock(group.partition)[index_of(group)];
+        if let Some(leading) = &mut rounds.leading
+            && leading.round == round
+        {
             leading.leased_until = leading.leased_until.max(asked_at + LEASE_OF_LEADER);
         }
     }
 
-    /// The round in which this node leads a group, and how long its lease lasts, if it has one.
+    /// If this node leads the group, returns its round and the time that is left of its lease, which may be zero.
     pub fn lease(&self, group: Group, planned: Epoch) -> Option<(Round, Duration)> {
         let serving = self.core.serving.get()?;
-        let round = serving.rounds.led(group, planned, self.core.engine.generation()).ok()?;
+        let round = serving.rounds.led_round(group, planned, self.core.engine.generation()).ok()?;
         let leading = serving.rounds.get(group).leading.filter(|leading| leading.round == round)?;
         Some((round, leading.leased_until.saturating_sub(self.core.clock.steady())))
     }
@@ -125,21 +150,33 @@ impl Registers<'_> {
     /// version is the latest one. Never waits for the disk.
     pub fn read_leased(&self, key: &Key, n: ReplicationFactor, planned: Epoch) -> Option<Object> {
         let group = self.group(key.token(), n)?;
-        let round_with_lease =
-            || self.lease(group, planned).filter(|(_, left)| !left.is_zero()).map(|(round, _)| round);
-        let round = round_with_lease()?;
-        // A later version may be acknowledged before it is published here.
+        let round = self.leased_round(group, planned)?;
+
+        // The other replicas may acknowledge a later version before it is published here.
         if self.core.writes.stripes.is_queued(key) {
             return None;
         }
-        let Ok(Stored::Found(envelope)) =
-            self.core.unless_moved(key, planned, self.core.read(key, IoMode::NonBlocking)?)
-        else {
-            return None;
-        };
+
+        let stored = self.core.read(key, IoMode::NonBlocking)?;
+        let Ok(Stored::Found(envelope)) = self.core.unless_moved(key, planned, stored) else { return None };
         let object = Object::decode_verified(&envelope).ok()?;
-        let latest = KnownVersion { dot: object.register()?.dot, confirmed_in: round };
-        let is_latest = self.latest.get(key) == Some(latest);
-        (is_latest && round_with_lease() == Some(round)).then(|| object.into_register())
+
+        // A majority must have confirmed exactly this version in this round.
+        let version = KnownVersion { dot: object.register()?.dot, confirmed_in: round };
+        if self.latest.get(key) != Some(version) {
+            return None;
+        }
+
+        // The process may have been suspended since the first check, while another node became the leader.
+        if self.leased_round(group, planned) != Some(round) {
+            return None;
+        }
+        Some(object.into_register())
+    }
+
+    /// The round in which this node leads the group, if its lease has not ended.
+    fn leased_round(&self, group: Group, planned: Epoch) -> Option<Round> {
+        let (round, remaining) = self.lease(group, planned)?;
+        if remaining.is_zero() { None } else { Some(round) }
     }
 }

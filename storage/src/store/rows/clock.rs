@@ -1,5 +1,10 @@
-//! The clocks of the machine. Counters for dots, which are a hybrid logical clock (after Kulkarni et al., "Logical Physical
-//! Clocks", 2014).
+//! The clocks of the store.
+//!
+//! - [`WallClock`] is the machine's clock, which the caller provides.
+//! - [`ClusterClock`] decides when TTLs begin and end. It follows the machine's clock, unless gossip shows that this
+//!   clock disagrees with most members. A wrong clock would otherwise expire values too early.
+//! - [`DotClock`] issues the counters of dots. It is a hybrid logical clock (after Kulkarni et al., "Logical Physical
+//!   Clocks", 2014).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,27 +23,32 @@ pub trait WallClock: Send + Sync + 'static {
 
 /// A clock that differs more than this from those of most members is wrong. Gossip measures to about 50 ms.
 const TOLERANCE_US: u64 = 1_000_000;
+/// The most by which the times of two members differ, since each is within the tolerance of most members.
+const SPREAD_US_MAX: u64 = 2 * TOLERANCE_US;
 
 /// What a node knows of the present time of its cluster, in µs since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterTime {
     /// There is no other member, so the machine's clock counts.
     Own,
-    /// No other member has told its clock.
+    /// No other member has reported its time yet.
     Unknown,
-    /// No majority has agreed on a time. TTLs end by the earliest clock and begin by the latest, so none is too short.
+    /// No majority has agreed on a time. Contains the earliest and the latest time that may be right. TTLs begin by the
+    /// latest and end by the earliest, so that none is too short.
     Between(u64, u64),
     /// The clocks of a majority have agreed on this time.
     Confirmed(u64),
 }
 
-/// The machine's clock while it agrees with most members, and otherwise their time. That runs on the steady clock, so a
-/// jump of the machine's clock has no effect even before the next message.
+/// Shows the machine's time while that agrees with most members, and otherwise the time of those members.
+///
+/// The members' time is kept as an *origin*: their time when the steady clock was zero. Adding the steady clock gives
+/// their present time, so a jump of the machine's clock has no effect even before the next gossip message.
 pub struct ClusterClock {
     machine: Arc<dyn WallClock>,
     /// The time of most members at the zero of the steady clock, in µs since 1970. 0 while it is not known.
     origin_us: AtomicU64,
-    /// The same for the latest clock that may be right. 0 unless the time is [`ClusterTime::Between`].
+    /// The origin of the latest clock that may be right. 0 unless the time is [`ClusterTime::Between`].
     latest_origin_us: AtomicU64,
     is_unknown: AtomicBool,
     /// How far the slowest clock among the members is behind this one, in µs.
@@ -53,14 +63,13 @@ pub struct ClusterClock {
 
 impl ClusterClock {
     pub(in crate::store) fn new(machine: Arc<dyn WallClock>, agreed_us: u64) -> Self {
-        let (origin_us, latest_origin_us, is_unknown, lead_us, lag_us) = Default::default();
         Self {
             machine,
-            origin_us,
-            latest_origin_us,
-            is_unknown,
-            lead_us,
-            lag_us,
+            origin_us: AtomicU64::new(0),
+            latest_origin_us: AtomicU64::new(0),
+            is_unknown: AtomicBool::new(false),
+            lead_us: AtomicU64::new(0),
+            lag_us: AtomicU64::new(0),
             agreed_us: AtomicU64::new(agreed_us),
             seconds: AtomicU64::new(0),
         }
@@ -92,11 +101,16 @@ impl ClusterClock {
             ClusterTime::Between(earliest_us, latest_us) => (earliest_us, latest_us),
             ClusterTime::Confirmed(time_us) => (time_us, 0),
         };
-        let steady_us = self.steady().as_micros() as u64;
+
+        let steady_us = self.steady_us();
+        let origin_us = followed_us.saturating_sub(steady_us);
+        let latest_origin_us = latest_us.saturating_sub(steady_us);
+
         // The latest time rises first and falls last, so that a concurrent write gets no TTL that is too short.
-        self.latest_origin_us.fetch_max(latest_us.saturating_sub(steady_us), Ordering::Release);
-        self.origin_us.store(followed_us.saturating_sub(steady_us), Ordering::Release);
-        self.latest_origin_us.store(latest_us.saturating_sub(steady_us), Ordering::Release);
+        self.latest_origin_us.fetch_max(latest_origin_us, Ordering::Release);
+        self.origin_us.store(origin_us, Ordering::Release);
+        self.latest_origin_us.store(latest_origin_us, Ordering::Release);
+
         self.is_unknown.store(time == ClusterTime::Unknown, Ordering::Release);
     }
 
@@ -110,11 +124,15 @@ impl ClusterClock {
         self.is_unknown.load(Ordering::Acquire)
     }
 
-    /// The time from which the TTL of a write at `now_us` counts.
+    /// The time from which the TTL of a write at `now_us` counts. It is later while the members disagree on the time.
     pub(in crate::store) fn latest_us(&self, now_us: u64) -> u64 {
-        let origin_us = Some(self.latest_origin_us.load(Ordering::Acquire)).filter(|origin_us| *origin_us != 0);
-        let latest_us = origin_us.map(|origin_us| origin_us.saturating_add(self.steady().as_micros() as u64));
-        latest_us.filter(|latest_us| latest_us.saturating_sub(now_us) > TOLERANCE_US).unwrap_or(now_us)
+        let latest_origin_us = self.latest_origin_us.load(Ordering::Acquire);
+        if latest_origin_us == 0 {
+            return now_us;
+        }
+
+        let latest_us = latest_origin_us.saturating_add(self.steady_us());
+        if latest_us.saturating_sub(now_us) > TOLERANCE_US { latest_us } else { now_us }
     }
 
     /// The time in µs since 1970.
@@ -122,9 +140,11 @@ impl ClusterClock {
         self.corrected(self.machine.now_us())
     }
 
-    /// Sets the present time of the member with the slowest clock. One that is wrong goes by the time of most members.
+    /// Sets the present time of the member with the slowest clock. A member whose clock is wrong uses the time of most
+    /// members instead, so the difference is limited to twice the tolerance.
     pub fn note_slowest(&self, slowest_us: u64) {
-        self.lead_us.store(self.now_us().saturating_sub(slowest_us).min(2 * TOLERANCE_US), Ordering::Relaxed);
+        let lead_us = self.now_us().saturating_sub(slowest_us);
+        self.lead_us.store(lead_us.min(SPREAD_US_MAX), Ordering::Relaxed);
     }
 
     /// A time that every member has reached, in µs since 1970.
@@ -134,7 +154,8 @@ impl ClusterClock {
 
     /// Like [`note_slowest`](Self::note_slowest), for the fastest clock.
     pub fn note_fastest(&self, fastest_us: u64) {
-        self.lag_us.store(fastest_us.saturating_sub(self.now_us()).min(2 * TOLERANCE_US), Ordering::Relaxed);
+        let lag_us = fastest_us.saturating_sub(self.now_us());
+        self.lag_us.store(lag_us.min(SPREAD_US_MAX), Ordering::Relaxed);
     }
 
     /// A time that no member has passed, in µs since 1970.
@@ -148,10 +169,17 @@ impl ClusterClock {
         own_us.wrapping_sub(self.corrected(own_us)) as i64
     }
 
+    /// Returns the machine's time `own_us`, or the time of most members if that is known and differs too much.
     fn corrected(&self, own_us: u64) -> u64 {
         let origin_us = self.origin_us.load(Ordering::Acquire);
-        let agreed_us = origin_us.saturating_add(self.steady().as_micros() as u64);
-        if origin_us == 0 || own_us.abs_diff(agreed_us) <= TOLERANCE_US { own_us } else { agreed_us }
+        let members_us = origin_us.saturating_add(self.steady_us());
+
+        let is_wrong = origin_us != 0 && own_us.abs_diff(members_us) > TOLERANCE_US;
+        if is_wrong { members_us } else { own_us }
+    }
+
+    fn steady_us(&self) -> u64 {
+        self.steady().as_micros() as u64
     }
 
     /// A clock for leases. It never jumps, and goes on while the machine sleeps.
@@ -161,7 +189,7 @@ impl ClusterClock {
 }
 
 impl crate::store::Store {
-    /// The clock by which this store judges TTLs.
+    /// The clock by which this store evaluates TTLs.
     pub fn clock(&self) -> &ClusterClock {
         &self.core.clock
     }
@@ -188,9 +216,11 @@ impl DotClock {
     /// instance's counters are absurdly high.
     pub(in crate::store) fn next(&self, above: u64, wall_us: u64) -> Option<u64> {
         let floor = above.checked_add(1)?.max(wall_us.min(WALL_US_MAX));
-        let next = |last: u64| last.checked_add(1).map(|next| next.max(floor));
-        let before = self.last.try_update(Ordering::Relaxed, Ordering::Relaxed, next).ok()?;
-        next(before)
+        let successor = |last: u64| last.checked_add(1).map(|next| next.max(floor));
+
+        // `try_update` returns the previous value, so the stored one is computed again.
+        let previous = self.last.try_update(Ordering::Relaxed, Ordering::Relaxed, successor).ok()?;
+        successor(previous)
     }
 
     /// The highest counter returned so far.

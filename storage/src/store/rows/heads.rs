@@ -1,4 +1,9 @@
-//! Reads that need no large value, because the summary beside its key has the answer (`partitions/summary.rs`).
+//! Avoids reading large values that an operation does not need.
+//!
+//! For a large row, the engine stores a small *summary* beside the key (`partitions/summary.rs`). A short summary has
+//! little more than the row's digest. A longer one contains the row's [`Head`]: the object without its values. That is
+//! enough for a read that needs only the digest, and for a write that removes all of the old values anyway. In all
+//! other cases, the whole row is read.
 
 use bytes::Bytes;
 use rondo_ring::Epoch;
@@ -14,7 +19,7 @@ use crate::versions::{Generation, Object};
 /// The result of a read that may not need the values.
 #[derive(Debug)]
 pub enum Found<T, Row = Stored> {
-    /// The summary of a large row had the answer.
+    /// The summary of a large row was enough.
     InSummary(T),
     /// The row itself was read.
     Row(Row),
@@ -59,13 +64,13 @@ impl Store {
 }
 
 impl StoreCore {
-    /// Reads a key's summary, and returns what `answer` finds in it. If the row has no summary, or `answer` returns `None`, it
-    /// reads the row. `None` only if the disk has to be read and `mode` does not allow it.
+    /// Reads a key's summary, and returns what `extract` finds in it. If the row has no summary, or `extract` returns
+    /// `None`, it reads the row. `None` only if the disk has to be read and `mode` does not allow it.
     pub(in crate::store) fn summary_or_row<T>(
         &self,
         key: &Key,
         mode: IoMode,
-        answer: impl FnOnce(&Bytes) -> Option<T>,
+        extract: impl FnOnce(&Bytes) -> Option<T>,
     ) -> Option<Found<T, EngineRow>> {
         let scanned = match mode {
             IoMode::NonBlocking => self.engine.get_summary_from_memory(key.row())?,
@@ -73,8 +78,8 @@ impl StoreCore {
         };
 
         match scanned {
-            Ok(Some(Scanned::Summary(summary))) => match answer(&summary) {
-                Some(answer) => Some(Found::InSummary(answer)),
+            Ok(Some(Scanned::Summary(summary))) => match extract(&summary) {
+                Some(extracted) => Some(Found::InSummary(extracted)),
                 None => self.row(key, mode).map(Found::Row),
             },
             Ok(Some(Scanned::Value(envelope))) => {
@@ -86,20 +91,27 @@ impl StoreCore {
         }
     }
 
-    /// The head in a summary, if it can vote in a request. In all other cases, the rules for whole rows apply.
+    /// The head in a summary, if it counts as this node's vote in a request. Otherwise the caller must read the row.
     pub(in crate::store) fn head_for_request(&self, key: &Key, summary: &Bytes) -> Option<Head> {
         Head::decode(summary).filter(|head| self.can_vote(key, head.object.generation))
     }
 
+    /// Like [`head_for_request`](Self::head_for_request), for only the digest, which a short summary has too.
     fn digest_for_request(&self, key: &Key, summary: &Bytes) -> Option<u64> {
         if Head::is_in(summary) {
             return self.head_for_request(key, summary).map(|head| head.digest);
         }
 
-        // A short summary does not name the row's generation, so it counts only while no generation of the bucket has ended.
-        Summary::decode(summary).filter(|_| self.can_vote(key, Generation::FIRST)).map(|summary| summary.digest)
+        // A short summary does not name the row's generation, so it counts only while no generation of the bucket has
+        // ended.
+        let summary = Summary::decode(summary)?;
+        if !self.can_vote(key, Generation::FIRST) {
+            return None;
+        }
+        Some(summary.digest)
     }
 
+    /// Whether a row of this generation is current, and this node has all of the key's acknowledged writes.
     fn can_vote(&self, key: &Key, generation: Generation) -> bool {
         generation >= self.buckets.gate(key.bucket()).generation() && self.reads_count(key)
     }

@@ -1,13 +1,14 @@
-//! Counts writes from before they begin until they are done. A caller can wait for those that had begun before a
-//! moment, without stopping new ones, like the grace periods of read-copy-update.
+//! Lets a caller wait for all writes that began before some moment, without stopping new ones. It works like the grace
+//! periods of read-copy-update. For example, after a fence is raised, the writes that had passed it must be waited for.
 //!
-//! Writes are counted by turns. A new write is counted in the current turn. A caller notes the current turn `t`: every
-//! earlier write is in `t` or in a turn before it. **A turn begins only when the last but one is empty.** So when
-//! `t + 2` begins, all earlier writes are done. Two counters are enough, since at most two turns have writes.
+//! Time is divided into numbered *periods*, and a write is counted in the period in which it begins. A caller notes the
+//! current period `p`, so every earlier write is in `p` or before it. **A period begins only when the last but one has
+//! no writes left.** So when `p + 2` begins, all earlier writes are done. Two counters are enough, since at most two
+//! periods have writes.
 //!
-//! Any number of callers can wait at the same time. None of them owns a turn: each begins the next one for all, as soon
-//! as it may begin. If each caller began a turn of its own whenever it came, as a single caller could, the second one
-//! would reuse the counter for which the first still waits.
+//! Any number of callers can wait at the same time. None of them owns a period: each begins the next one for all, as
+//! soon as the rule allows. If every caller began a new period on arrival, the second one would reuse the counter for
+//! which the first still waits.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -15,13 +16,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(in crate::store) struct InFlightWrites {
-    /// The number of the current turn.
-    turn: AtomicUsize,
-    /// The writes of the current turn and of the one before it, by the parity of their number.
+    /// The number of the current period.
+    period: AtomicUsize,
+    /// The writes of the current period and of the one before it, by the parity of the period's number.
     counts: [AtomicUsize; 2],
 }
 
-/// The turn in which a write is counted.
+/// The period in which a write is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::store) struct WritePeriod(usize);
 
@@ -35,71 +36,75 @@ pub struct EarlierWrites {
 #[derive(Debug)]
 pub(in crate::store) struct EnteredWrite<'a> {
     writes: &'a InFlightWrites,
-    turn: WritePeriod,
+    period: WritePeriod,
 }
 
 impl InFlightWrites {
     /// Counts a write that is about to begin, then asks `is_accepted` whether it may. `None` if not.
     ///
-    /// The order matters. If another thread changes the answer, and then waits for the earlier writes, either this write
-    /// gets the new answer or that thread waits for it.
+    /// The order matters. If another thread raises a fence and then waits for the earlier writes, either this write
+    /// sees the fence, or that thread waits for this write.
     pub(in crate::store) fn enter(&self, is_accepted: impl FnOnce() -> bool) -> Option<EnteredWrite<'_>> {
-        let entered = EnteredWrite { writes: self, turn: self.begin() };
-        is_accepted().then_some(entered)
+        let entered = EnteredWrite { writes: self, period: self.begin() };
+        if is_accepted() { Some(entered) } else { None }
     }
 
     /// Counts a write that no fence refuses, until [`leave`](Self::leave).
     pub(in crate::store) fn begin(&self) -> WritePeriod {
         loop {
-            let turn = self.turn.load(Ordering::SeqCst);
-            self.counts[turn % 2].fetch_add(1, Ordering::SeqCst);
-            // If the turn has ended meanwhile, its counter may have been found empty, or belong to a later turn.
-            if self.turn.load(Ordering::SeqCst) == turn {
-                return WritePeriod(turn);
+            let period = self.period.load(Ordering::SeqCst);
+            self.counts[period % 2].fetch_add(1, Ordering::SeqCst);
+            if self.period.load(Ordering::SeqCst) == period {
+                return WritePeriod(period);
             }
-            self.leave(WritePeriod(turn));
+
+            // The period has ended meanwhile. Its counter may have been found empty, or may belong to a later period.
+            self.leave(WritePeriod(period));
         }
     }
 
     /// Call this when a write and everything that depends on it are done.
-    pub(in crate::store) fn leave(&self, turn: WritePeriod) {
-        self.counts[turn.0 % 2].fetch_sub(1, Ordering::SeqCst);
+    pub(in crate::store) fn leave(&self, period: WritePeriod) {
+        self.counts[period.0 % 2].fetch_sub(1, Ordering::SeqCst);
     }
 
     /// All writes that have begun by now, and possibly some that begin a little later.
     pub(in crate::store) fn earlier(&self) -> EarlierWrites {
-        EarlierWrites { last: WritePeriod(self.turn.load(Ordering::SeqCst)) }
+        EarlierWrites { last: WritePeriod(self.period.load(Ordering::SeqCst)) }
     }
 
     /// Returns true if all these writes are done. Never waits. Other callers may ask for other writes at the same time.
     pub(in crate::store) fn are_done(&self, earlier: EarlierWrites) -> bool {
         loop {
-            let turn = self.turn.load(Ordering::SeqCst);
-            if turn >= earlier.last.0 + 2 {
+            let period = self.period.load(Ordering::SeqCst);
+            if period >= earlier.last.0 + 2 {
                 return true;
             }
-            // The last turn and the next one have the same parity.
-            if self.counts[(turn + 1) % 2].load(Ordering::SeqCst) > 0 {
+
+            // The next period uses the same counter as the previous one, so it can begin only once that is empty.
+            let next = period + 1;
+            if self.counts[next % 2].load(Ordering::SeqCst) > 0 {
                 return false;
             }
-            // If this fails, another caller has begun the same turn.
-            let _ = self.turn.compare_exchange(turn, turn + 1, Ordering::SeqCst, Ordering::SeqCst);
+
+            // If this fails, another caller has begun the same period.
+            let _ = self.period.compare_exchange(period, next, Ordering::SeqCst, Ordering::SeqCst);
         }
     }
 }
 
 impl EnteredWrite<'_> {
-    /// Keeps the write in flight until [`InFlightWrites::leave`] is called with the returned turn.
-    pub(in crate::store) fn into_turn(self) -> WritePeriod {
-        let turn = self.turn;
+    /// Keeps the write in flight until [`InFlightWrites::leave`] is called with the returned period.
+    pub(in crate::store) fn into_period(self) -> WritePeriod {
+        let period = self.period;
         std::mem::forget(self);
-        turn
+        period
     }
 }
 
 impl Drop for EnteredWrite<'_> {
     fn drop(&mut self) {
-        self.writes.leave(self.turn);
+        self.writes.leave(self.period);
     }
 }
 
@@ -112,7 +117,7 @@ mod tests {
     /// S5: the fence is compared after the write is counted. In the opposite order, a fence could be raised between the
     /// two, and nothing would wait for the write.
     #[test]
-    fn a_write_is_counted_before_it_is_judged() {
+    fn a_write_is_counted_before_it_is_checked() {
         let writes = InFlightWrites::default();
         let is_waited_for = || !writes.are_done(writes.earlier());
         let entered = writes.enter(is_waited_for).expect("a caller that waits now must wait for this write");
@@ -145,10 +150,10 @@ mod tests {
     #[test]
     fn a_write_that_is_left_elsewhere_stays_in_flight() {
         let writes = InFlightWrites::default();
-        let turn = writes.enter(|| true).unwrap().into_turn();
+        let period = writes.enter(|| true).unwrap().into_period();
         let earlier = writes.earlier();
         assert!(!writes.are_done(earlier));
-        writes.leave(turn);
+        writes.leave(period);
         assert!(writes.are_done(earlier));
     }
 

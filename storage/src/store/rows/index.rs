@@ -1,5 +1,15 @@
-//! What the store keeps of an object beside its row: its name, for listings, the times at which its values expire, and
-//! whether it is dead or has an intent. All are written in the same batch as the row.
+//! Maintains the small entries that the store keeps beside an object's row, so that it can find objects without a scan
+//! of all rows. They are written in the same batch as the row. (Secondary indexes are in `indexes.rs`.)
+//!
+//! | entry | exists if the object | is used for |
+//! |---|---|---|
+//! | name | has a value or an intent | listings, because rows are sorted by token and names by key |
+//! | `expiry/` | has a value with a TTL; one entry for each time | dropping expired values |
+//! | `dead/` | has only deleted or expired versions | reaping |
+//! | `intent/` | is a register that a transaction has locked | finding unfinished transactions |
+//!
+//! A write computes the [`IndexEntries`] of the old and the new object, and [`IndexChange::write`] adds the difference
+//! to its batch.
 
 use bytes::Bytes;
 use rondo_ring::Token;
@@ -14,27 +24,34 @@ use crate::versions::{ActorId, Object};
 /// of the object.
 const EXPIRY: &[u8] = b"expiry/";
 
-/// The beginning of the rows in [`Keyspace::Meta`] that name the objects without a value. The row of the object follows.
+/// The beginning of the rows in [`Keyspace::Meta`] that name the objects without a value. The row of the object
+/// follows.
 const DEAD: &[u8] = b"dead/";
 
-/// The beginning of the rows in [`Keyspace::Meta`] that name the registers with an intent. The row of the register follows.
+/// The beginning of the rows in [`Keyspace::Meta`] that name the registers with an intent. The row of the register
+/// follows.
 const INTENT: &[u8] = b"intent/";
-/// The first row after those.
+/// The first key after all that begin with [`INTENT`]: `0` follows `/` in ASCII.
 pub(in crate::store) const INTENTS_END: &[u8] = b"intent0";
 
 /// The row in [`Keyspace::Meta`] with the [mark](crate::store::Registers::mark) of transactions.
 pub(in crate::store) const MARK_ROW: &[u8] = b"store/transactions";
 
-/// The highest counter of each storage instance in an object's context. Most objects were written by three replicas at most.
+/// The highest counter of each storage instance in an object's context. Most objects were written by three replicas at
+/// most.
 pub(in crate::store) type Counters = SmallVec<(ActorId, u64), 3>;
 
-/// The counters of an object that the replicas are to agree on. That of a register counts only once it has no value: an agreement
-/// on it can cost an election.
+/// The counters of an object that the replicas should agree on for the partition's stable context. A register's counter
+/// is included only once the register has no value, because an agreement on it can cost an election.
 pub(in crate::store) fn counters_of(object: &Object) -> impl Iterator<Item = (ActorId, u64)> {
-    object
-        .context
-        .actors()
-        .filter(|(actor, _)| *actor != ActorId::REGISTER || !(object.is_in_use() || mutant("keeps deleted registers")))
+    object.context.actors().filter(|(actor, _)| *actor != ActorId::REGISTER || needs_register_counter(object))
+}
+
+fn needs_register_counter(register: &Object) -> bool {
+    if mutant("keeps deleted registers") {
+        return false;
+    }
+    !register.is_in_use()
 }
 
 /// What a row holds.
@@ -55,8 +72,9 @@ pub(in crate::store) struct IndexEntries {
     kind: RowKind,
     is_document: bool,
     has_intent: bool,
-    /// The counter of the register's version, if its intent [changes keys](crate::versions::intent::Intent::changes_keys).
-    marked: Option<u64>,
+    /// The counter of the register's version, if its intent
+    /// [changes keys](crate::versions::intent::Intent::changes_keys).
+    changing_intent_counter: Option<u64>,
     /// The expiry times of the values, in µs since 1970.
     expiries_us: SmallVec<u64, 1>,
     pub(in crate::store) counters: Counters,
@@ -64,18 +82,28 @@ pub(in crate::store) struct IndexEntries {
 
 impl IndexEntries {
     pub(in crate::store) fn of(object: &Object) -> Self {
+        let kind = if object.is_in_use() {
+            RowKind::Valued
+        } else if object.context.is_empty() {
+            RowKind::Absent
+        } else {
+            RowKind::Dead
+        };
+
         let intent = object.intent();
+        let changing_intent_counter = match intent {
+            Some(intent) if intent.changes_keys() => object.register().map(|version| version.dot.counter),
+            _ => None,
+        };
+
         let mut entries = Self {
-            kind: match object.is_in_use() {
-                true => RowKind::Valued,
-                false if object.context.is_empty() => RowKind::Absent,
-                false => RowKind::Dead,
-            },
+            kind,
             is_document: object.is_document(),
             has_intent: intent.is_some(),
-            marked: intent.filter(|it| it.changes_keys()).and_then(|_| Some(object.register()?.dot.counter)),
+            changing_intent_counter,
             ..Self::default()
         };
+
         // Every write runs this twice on each replica, and `collect` takes several times as long for such short lists.
         object.expiries_us().for_each(|expires_us| entries.expiries_us.push(expires_us));
         counters_of(object).for_each(|counter| entries.counters.push(counter));
@@ -86,64 +114,98 @@ impl IndexEntries {
 /// The entries before and after a write.
 #[derive(Clone, Debug, Default)]
 pub(in crate::store) struct IndexChange {
-    /// `None` if they are not known. They then stay, except for the name, which is written anew.
+    /// `None` if the old entries are not known. The name and the `dead/` entry are then written or removed in any case,
+    /// and other old entries stay.
     pub(in crate::store) before: Option<IndexEntries>,
     pub(in crate::store) after: IndexEntries,
 }
 
 impl IndexChange {
-    /// Forgets the old entries unless the old row counts. Otherwise it may be an older one than that which the entries
-    /// belong to.
-    pub(in crate::store) fn forget_unless(&mut self, old_row_counts: bool) {
-        self.before = self.before.take().filter(|_| old_row_counts);
+    /// Treats the old entries as unknown, unless the old row is trusted. In a partition that has lost writes, the row
+    /// that was read may be older than the row that the stored entries belong to.
+    pub(in crate::store) fn forget_unless(&mut self, is_old_row_trusted: bool) {
+        if !is_old_row_trusted {
+            self.before = None;
+        }
     }
 
-    /// Whether the name is written or removed. A document loses its name when it has expired, so another TTL must bring it back.
+    /// Whether the name has to be written or removed.
     fn changes_name(&self) -> bool {
-        self.before.as_ref().is_none_or(|before| {
-            let may_lack_name = before.is_document && !before.expiries_us.is_empty();
-            (before.kind == RowKind::Valued) != (self.after.kind == RowKind::Valued)
-                || may_lack_name && before.expiries_us != self.after.expiries_us
-        })
+        let Some(before) = &self.before else { return true };
+
+        let had_value = before.kind == RowKind::Valued;
+        let has_value = self.after.kind == RowKind::Valued;
+        if had_value != has_value {
+            return true;
+        }
+
+        // A document loses its name when it has expired, so a write that changes its TTL must bring the name back.
+        let may_lack_name = before.is_document && !before.expiries_us.is_empty();
+        may_lack_name && before.expiries_us != self.after.expiries_us
     }
 
-    /// Whether the old row is sure to have its entries in the indexes of fields. They come and go with its name.
+    /// Whether the old row is sure to have its entries in the secondary indexes. Those entries are written and removed
+    /// together with the name.
     pub(in crate::store) fn has_field_entries(&self) -> bool {
         !self.changes_name()
     }
 
     /// Adds the changed entries of this row to the batch.
     pub(in crate::store) fn write(&self, row: &Bytes, batch: &mut Batch) {
-        let (before, after) = (self.before.as_ref(), &self.after);
-        let changes = |kind| before.is_none_or(|before| (before.kind == kind) != (after.kind == kind));
-        let entry = |kind| (after.kind == kind).then(Bytes::new);
+        let before = self.before.as_ref();
+        let after = &self.after;
+
         if self.changes_name() {
-            batch.push(Write { keyspace: Keyspace::Names, key: name_row(row), value: entry(RowKind::Valued) });
+            let value = entry_value(after.kind == RowKind::Valued);
+            batch.push(Write { keyspace: Keyspace::Names, key: name_row(row), value });
         }
-        if changes(RowKind::Dead) {
-            batch.push(Write { keyspace: Keyspace::Meta, key: dead_row(row), value: entry(RowKind::Dead) });
+
+        let is_dead = after.kind == RowKind::Dead;
+        let was_dead = before.map(|before| before.kind == RowKind::Dead);
+        if was_dead != Some(is_dead) {
+            batch.push(Write { keyspace: Keyspace::Meta, key: dead_row(row), value: entry_value(is_dead) });
         }
-        // If the old row is not known, an entry that it had stays until the sweeper meets it.
-        if before.is_some_and(|before| before.has_intent) != after.has_intent {
-            let value = after.has_intent.then(Bytes::new);
-            batch.push(Write { keyspace: Keyspace::Meta, key: intent_row(row), value });
+
+        // If the old row is not known, an entry for its intent stays until a search for intents finds and removes it.
+        let had_intent = before.is_some_and(|before| before.has_intent);
+        if had_intent != after.has_intent {
+            batch.push(Write { keyspace: Keyspace::Meta, key: intent_row(row), value: entry_value(after.has_intent) });
         }
-        if let Some(counter) = after.marked
-            && before.is_none_or(|before| before.marked != after.marked)
+
+        // A new intent that may change keys gives the disk a new mark, from which a backup learns of the transaction.
+        if let Some(counter) = after.changing_intent_counter
+            && before.is_none_or(|before| before.changing_intent_counter != Some(counter))
         {
             let mark = Bytes::copy_from_slice(&xxh3_64_with_seed(row, counter).to_le_bytes());
             batch.push(Write { keyspace: Keyspace::Meta, key: Bytes::from_static(MARK_ROW), value: Some(mark) });
         }
-        let old = before.map_or(&[][..], |before| &before.expiries_us);
-        let gone = old.iter().filter(|time| !after.expiries_us.contains(time)).map(|time| (time, None));
-        let new = after.expiries_us.iter().filter(|time| !old.contains(time)).map(|time| (time, Some(Bytes::new())));
-        for (time, value) in gone.chain(new) {
-            batch.push(Write { keyspace: Keyspace::Meta, key: expiry_row(*time, row), value });
+
+        self.write_expiries(row, batch);
+    }
+
+    /// Removes the expiry times that the row no longer has, and adds its new ones.
+    fn write_expiries(&self, row: &Bytes, batch: &mut Batch) {
+        let new_times = &self.after.expiries_us;
+        let old_times: &[u64] = match &self.before {
+            Some(before) => &before.expiries_us,
+            None => &[],
+        };
+
+        for &time in old_times.iter().filter(|time| !new_times.contains(time)) {
+            batch.push(Write { keyspace: Keyspace::Meta, key: expiry_row(time, row), value: None });
+        }
+        for &time in new_times.iter().filter(|time| !old_times.contains(time)) {
+            batch.push(Write { keyspace: Keyspace::Meta, key: expiry_row(time, row), value: Some(Bytes::new()) });
         }
     }
 }
 
-/// The name of the object in `row`.
+/// The value that writes an entry, or removes it. An entry's key says everything, so its value is empty.
+fn entry_value(exists: bool) -> Option<Bytes> {
+    if exists { Some(Bytes::new()) } else { None }
+}
+
+/// The name of the object in `row`: its row key without the token.
 pub(in crate::store) fn name_row(row: &Bytes) -> Bytes {
     row.slice(size_of::<Token>()..)
 }
@@ -173,12 +235,12 @@ pub(in crate::store) fn intent_row(row: &[u8]) -> Bytes {
     [INTENT, row].concat().into()
 }
 
-/// The row of the register that has an intent according to this row.
+/// The row key of the register that an `intent/` entry refers to.
 pub(in crate::store) fn row_of_intent(entry: &Bytes) -> Bytes {
     entry.slice(INTENT.len().min(entry.len())..)
 }
 
-/// The row of the object that this row calls dead.
+/// The row key of the object that a `dead/` entry refers to.
 pub(in crate::store) fn row_of_dead(dead: &Bytes) -> Bytes {
     dead.slice(DEAD.len().min(dead.len())..)
 }

@@ -1,4 +1,7 @@
-//! Keeps work on much JSON from the threads that must not wait (S4).
+//! Keeps the parsing of large JSON values off the worker threads, which serve many connections and must not wait (S4).
+//!
+//! Every write calls [`TroubledKeys::check_json`] once it has read the stored row. If the write is non-blocking and
+//! would parse much JSON, it is refused as [`StoreError::NeedsDisk`], and the caller repeats it on a disk thread.
 
 use bytes::Bytes;
 
@@ -10,7 +13,7 @@ use crate::versions::document::LARGE_JSON_BYTES;
 
 /// What a write brings to a row.
 #[derive(Clone, Copy)]
-pub(in crate::store) enum Sent<'a> {
+pub(in crate::store) enum WriteInput<'a> {
     /// A client's request. The read of a register has no change, but may write its version again.
     Change(Option<&'a Change>),
     /// The object of another node.
@@ -18,27 +21,37 @@ pub(in crate::store) enum Sent<'a> {
 }
 
 impl TroubledKeys {
-    /// Refuses a [non-blocking](IoMode::NonBlocking) write for which much JSON has to be read: for an edit, a condition, a document or an index.
-    /// The key then [is bulky](crate::store::Recovery::is_bulky), so that the thread which repeats the write gets enough time.
+    /// Refuses a [non-blocking](IoMode::NonBlocking) write that has to parse much JSON, for an edit, a condition, a
+    /// document or an index. The key is noted as [bulky](crate::store::Recovery::is_bulky), so that the thread which
+    /// repeats the write gets enough time.
     pub(in crate::store) fn check_json(
         &self,
         access: &KeyAccess<'_>,
         key: &Key,
         state: &StoredState,
-        sent: Sent<'_>,
+        input: WriteInput<'_>,
         mode: IoMode,
     ) -> Result<(), StoreError> {
-        let (sent_bytes, needs_json) = match sent {
-            Sent::Change(Some(change)) => (change.value_bytes(), change.reads_json()),
-            Sent::Change(None) => (0, false),
-            Sent::Envelope(envelope) => (envelope.len(), false),
+        let (input_bytes, input_reads_json) = match input {
+            WriteInput::Change(Some(change)) => (change.value_bytes(), change.reads_json()),
+            WriteInput::Change(None) => (0, false),
+            WriteInput::Envelope(envelope) => (envelope.len(), false),
         };
-        let stored_bytes = if let StoredState::Found { envelope, .. } = state { envelope.len() } else { 0 };
-        let reads_json = needs_json || access.gate.holds_documents() || access.indexing.is_some();
-        if !reads_json || sent_bytes.max(stored_bytes) <= LARGE_JSON_BYTES {
+        let stored_bytes = match state {
+            StoredState::Found { envelope, .. } => envelope.len(),
+            _ => 0,
+        };
+
+        let reads_json = input_reads_json || access.gate.holds_documents() || access.indexing.is_some();
+        let is_large = input_bytes.max(stored_bytes) > LARGE_JSON_BYTES;
+        if !reads_json || !is_large {
             return Ok(());
         }
+
         self.note_bulky(key);
-        if mode == IoMode::NonBlocking { Err(StoreError::NeedsDisk) } else { Ok(()) }
+        match mode {
+            IoMode::NonBlocking => Err(StoreError::NeedsDisk),
+            IoMode::Blocking => Ok(()),
+        }
     }
 }

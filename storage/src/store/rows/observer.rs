@@ -1,4 +1,8 @@
-//! An observer learns of the writes on this disk.
+//! Tells the watches of the writes and expiries on this disk.
+//!
+//! The server registers one [`WriteObserver`] with [`Store::observe`]. The store calls it for each write of a client.
+//! Nothing is written at the moment when a value expires, so the server asks for expiries with
+//! [`Store::report_expiries`].
 
 use std::sync::Arc;
 
@@ -12,11 +16,11 @@ use crate::store::{RowPart, Store, StoreError, Stored};
 /// The number of expiry times that are read at once.
 const PAGE_ROWS: usize = 1_024;
 
-/// Learns of all writes of objects, in the order of their publication. What is copied from another replica to fill a
-/// partition, and what expires, is no write.
+/// Learns of all writes of objects, in the order in which they become visible to reads. Rows that are copied from
+/// another replica to fill a partition, and values that expire, do not count as writes.
 pub trait WriteObserver: Send + Sync {
-    /// Called on the writer's thread before the write is acknowledged, with the row of the key and the new envelope. Reads
-    /// show the write by then. Must not block, and must not write.
+    /// Called on the writer's thread before the write is acknowledged, with the row of the key and the new envelope.
+    /// Reads show the write by then. Must not block, and must not write.
     fn written(&self, row: &Bytes, envelope: &Bytes);
 
     /// Whether it wants to know of values that expire in this bucket.
@@ -33,11 +37,15 @@ impl Store {
         let _ = self.core.writes.observer.set(observer);
     }
 
-    /// Tells the observer of the values that expired after `since_us` and until `until_us`, in µs since 1970. They are
-    /// known for a minute at least. Waits for the disk.
+    /// Tells the observer of the values that expired after `since_us` and until `until_us`, in µs since 1970. The store
+    /// remembers an expiry for at least a minute. Waits for the disk.
     pub fn report_expiries(&self, since_us: u64, until_us: u64) -> Result<(), StoreError> {
         let Some(observer) = self.core.writes.observer.get() else { return Ok(()) };
-        let [mut from, to] = [since_us, until_us].map(|time| expiry_row(time.saturating_add(1), &[]));
+
+        // Each expiry time has an entry, and the entries are sorted by time.
+        let mut from = expiry_row(since_us.saturating_add(1), &[]);
+        let to = expiry_row(until_us.saturating_add(1), &[]);
+
         loop {
             let entries = self.core.engine.scan(Keyspace::Meta, &from, Some(&to), PAGE_ROWS)?;
             let Some((last, _)) = entries.last() else { return Ok(()) };
@@ -45,8 +53,12 @@ impl Store {
 
             let mut observed = Vec::new();
             for (entry, _) in &entries {
-                let key = Key::from_row(row_expiring(entry)).ok().filter(|key| observer.observes(key.bucket()));
-                observed.extend(key.zip(time_of_expiry(entry)));
+                if let Ok(key) = Key::from_row(row_expiring(entry))
+                    && observer.observes(key.bucket())
+                    && let Some(at_us) = time_of_expiry(entry)
+                {
+                    observed.push((key, at_us));
+                }
             }
 
             self.prefetch(observed.iter().map(|(key, _)| key.row()), RowPart::Whole);

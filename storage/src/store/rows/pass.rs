@@ -1,5 +1,8 @@
-//! A pass over rows in the background. It reads a page, waits for the writes that follow from it, and reads the next.
-//! After a failure it pauses and starts over, because it cannot tell which of its writes were lost.
+//! Runs background work that has to visit many rows, such as reaping, in small steps.
+//!
+//! A [`Job`] says what to read and what to do with it. [`PagedPass`] drives the job: it reads a page, waits for the
+//! writes that follow from the page, and reads the next. After a failure it pauses and starts over, because it cannot
+//! tell which of its writes were lost.
 
 use std::sync::Arc;
 
@@ -36,7 +39,8 @@ pub(in crate::store) struct Cursor {
     rows_max: usize,
     /// Where the next page begins. `None` before the first page and after the last.
     next: Option<Vec<u8>>,
-    queued: Option<EarlierWrites>,
+    /// The writes that must be done before the next page is read.
+    awaited_writes: Option<EarlierWrites>,
 }
 
 impl Cursor {
@@ -53,7 +57,10 @@ impl Cursor {
         from: &[u8],
         to: Option<&[u8]>,
     ) -> Result<Rows, EngineError> {
-        let rows = store.engine.scan(keyspace, self.next.as_deref().unwrap_or(from), to, self.rows_max)?;
+        let start = self.next.as_deref().unwrap_or(from);
+        let rows = store.engine.scan(keyspace, start, to, self.rows_max)?;
+
+        // Appending a zero byte gives the smallest key after the last one.
         self.next = rows.last().map(|(last, _)| [last, &[0][..]].concat());
         Ok(rows)
     }
@@ -75,24 +82,29 @@ impl<J: Job> PagedPass<J> {
     pub(in crate::store) fn step(&mut self, store: &Arc<StoreCore>) -> Rebuild {
         let now = store.clock.seconds();
         if self.running.is_none() && self.backoff.is_over(now) {
-            self.running = self.job.take_due(store).map(|subject| {
-                let queued = J::AWAITS_EARLIER_WRITES.then(|| store.writes.in_flight.earlier());
-                (subject, Cursor { generation: store.engine.generation(), rows_max: J::PAGE_ROWS, next: None, queued })
-            });
+            self.begin_due_pass(store);
         }
-        let queued = self.running.as_ref().and_then(|(_, cursor)| cursor.queued);
-        if queued.is_some_and(|queued| !store.writes.in_flight.are_done(queued)) {
+
+        if let Some((_, cursor)) = &self.running
+            && let Some(awaited_writes) = cursor.awaited_writes
+            && !store.writes.in_flight.are_done(awaited_writes)
+        {
             return Rebuild::Waiting;
         }
+
         let Some((subject, mut cursor)) = self.running.take() else { return Rebuild::Finished };
-        let page = match store.engine.generation() == cursor.generation {
-            true => self.job.page(store, &subject, &mut cursor),
-            false => Err(EngineError::Write("a write failed during the pass".into()).into()),
+        let result = if store.engine.generation() == cursor.generation {
+            self.job.page(store, &subject, &mut cursor)
+        } else {
+            Err(EngineError::Write("a write failed during the pass".into()).into())
         };
-        match page {
+
+        match result {
+            // The pass is complete.
             Ok(()) if cursor.next.is_none() => self.backoff = RetrySchedule::default(),
             Ok(()) => {
-                self.running = Some((subject, Cursor { queued: Some(store.writes.in_flight.earlier()), ..cursor }))
+                cursor.awaited_writes = Some(store.writes.in_flight.earlier());
+                self.running = Some((subject, cursor));
             }
             Err(error) => {
                 self.job.postpone(store, subject, &error);
@@ -100,5 +112,14 @@ impl<J: Job> PagedPass<J> {
             }
         }
         Rebuild::Advanced
+    }
+
+    /// Begins the job's next pass, if one is due.
+    fn begin_due_pass(&mut self, store: &StoreCore) {
+        let Some(subject) = self.job.take_due(store) else { return };
+
+        let awaited_writes = if J::AWAITS_EARLIER_WRITES { Some(store.writes.in_flight.earlier()) } else { None };
+        let generation = store.engine.generation();
+        self.running = Some((subject, Cursor { generation, rows_max: J::PAGE_ROWS, next: None, awaited_writes }));
     }
 }

@@ -1,4 +1,8 @@
-//! Loads the rows that a loop is about to read. Otherwise the loop would wait for the disk once for each key.
+//! Loads the rows that a loop is about to read into the page cache, many at a time. Otherwise the loop would wait for
+//! the disk once for each key.
+//!
+//! The engine stores a large value apart from its key, with a small summary beside the key. If the summary contains the
+//! row's [`Head`], the object without its values, a loop that needs no values does not have to load them.
 
 use bytes::Bytes;
 
@@ -16,7 +20,8 @@ pub enum RowPart {
 }
 
 impl Store {
-    /// Loads rows ([`Key::row`](crate::Key::row)) into the page cache, many at a time. May wait for the disk, and changes no result.
+    /// Loads rows ([`Key::row`](crate::Key::row)) into the page cache, many at a time. May wait for the disk, and
+    /// changes no result.
     pub fn prefetch<'a>(&self, rows: impl IntoIterator<Item = &'a Bytes>, part: RowPart) {
         prefetch(&*self.core.engine, rows, part);
     }
@@ -24,6 +29,7 @@ impl Store {
 
 /// See [`Store::prefetch`].
 pub(in crate::store) fn prefetch<'a>(engine: &dyn Engine, rows: impl IntoIterator<Item = &'a Bytes>, part: RowPart) {
+    // The engine calls this with the summary of each large row, to decide whether to load the value too.
     let needs_value: NeedsValue = match part {
         RowPart::Whole => |_| true,
         RowPart::Head => |summary| !Head::is_in(summary),

@@ -1,4 +1,14 @@
-//! The storage instance under which dots are made.
+//! Chooses the storage instance, the actor in this node's dots, and replaces it whenever the node may have lost a
+//! write.
+//!
+//! A replica's dot covers all earlier writes of the key by the same instance, which is safe only if it still has them
+//! (S2):
+//!
+//! 1. n1 coordinates Ann's write as (a, 1), and sends it to n2. Its own write to the disk then fails.
+//! 2. If n1 coordinated Bob's concurrent write as (a, 2), n2 would take Ann's write as replaced, and drop it.
+//!
+//! So n1 continues as a new instance. The engine's *generation*, which rises with every failed write, tells it when.
+//! The instance is also replaced when a partition in which it has written is lost or removed.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,8 +21,7 @@ use crate::engine::Engine;
 use crate::store::{ServingState, Store};
 use crate::versions::ActorId;
 
-/// The storage instance for one generation of the engine. A write may fail after its object has been sent to other
-/// replicas. This node then lacks the write, and no later dot of the same instance may cover it (S2).
+/// The storage instance for one generation of the engine. A write takes it before it reads the stored object.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::store) struct Session {
     pub(in crate::store) generation: u64,
@@ -47,10 +56,11 @@ impl UsedPartitions {
         Self((0..partitions.get()).map(|_| AtomicBool::new(true)).collect())
     }
 
+    /// Notes that the current instance makes a dot in this partition.
     pub(in crate::store) fn note(&self, partition: PartitionId) {
-        let made = &self.0[usize::from(partition.0)];
-        if !made.load(Ordering::Relaxed) {
-            made.store(true, Ordering::SeqCst);
+        let is_used = &self.0[usize::from(partition.0)];
+        if !is_used.load(Ordering::Relaxed) {
+            is_used.store(true, Ordering::SeqCst);
         }
     }
 
@@ -59,7 +69,9 @@ impl UsedPartitions {
     }
 
     fn clear(&self) {
-        self.0.iter().for_each(|made| made.store(false, Ordering::SeqCst));
+        for is_used in &self.0 {
+            is_used.store(false, Ordering::SeqCst);
+        }
     }
 }
 
@@ -80,7 +92,8 @@ impl DotSource {
         *self.session.lock() = Session::new(engine.generation(), actor);
     }
 
-    /// The instance of the last session. Unlike [`session`](Self::session), this does not replace it after a failed write.
+    /// The instance of the last session. Unlike [`session`](Self::session), this does not replace it after a failed
+    /// write.
     pub(in crate::store) fn last_instance(&self) -> ActorId {
         self.session.lock().actor
     }
@@ -95,10 +108,14 @@ impl DotSource {
         self.counters.last()
     }
 
-    /// The engine's generation and the instance for it. Read it before the state that a write builds on (E6).
+    /// The engine's generation and the instance for it, which is new if a write has failed since the last call.
+    ///
+    /// Call it before reading the state that a write builds on. If that state comes from a queued write that then
+    /// fails, the engine fails the new write too, because its generation is outdated (E6).
     pub(in crate::store) fn session(&self, engine: &dyn Engine) -> Session {
         let mut session = self.session.lock();
-        // Read under the lock, so that an instance never makes dots under two generations.
+
+        // The generation is read under the lock, so that an instance never makes dots under two generations.
         let generation = engine.generation();
         if generation != session.generation {
             let before = session.actor;
@@ -113,7 +130,7 @@ impl DotSource {
     pub(in crate::store) fn forget_instance(&self, serving: &ServingState, lost: &[PartitionId]) {
         let mut session = self.session.lock();
         if serving.used_partitions.any_of(lost) {
-            // Cleared before the next instance becomes visible, so that its first dot is noted.
+            // The partitions are cleared before the next instance becomes visible, so that its first dot stays noted.
             serving.used_partitions.clear();
             session.actor = successor(session.actor, session.generation);
         }
@@ -132,8 +149,11 @@ fn successor(actor: ActorId, generation: u64) -> ActorId {
     ActorId(xxh3_64_with_seed(b"the storage instance after", actor.0 ^ generation.rotate_left(32)))
 }
 
-/// The instances that a process uses after `first`, for as long as no write fails: each one as a replica, then as a fallback.
-/// A process changes its instance whenever it gives up a partition that it has written to, and records only the last one.
+/// The instances that a process uses from `first` on, for as long as no write fails. Each is followed by the instance
+/// that goes with it for writes as a fallback. The sequence is endless.
+///
+/// A process changes its instance whenever it gives up a partition that it has written to, and records only the last
+/// one.
 pub fn instances_from(first: ActorId) -> impl Iterator<Item = ActorId> {
     let replicas = std::iter::successors(Some(first), |actor| Some(successor(*actor, 0)));
     replicas.flat_map(|actor| [actor, Session::new(0, actor).for_fallback(0).actor])

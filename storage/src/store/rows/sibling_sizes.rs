@@ -1,8 +1,9 @@
-//! The sizes of the large siblings that this node has met lately, in its own rows or in the replies of other nodes. With them, a
-//! request reserves its memory before it loads anything.
+//! Remembers which keys have large siblings, so that a request can reserve its memory before it loads anything. This
+//! file also holds the limit on the size of a key's siblings.
 //!
-//! The table has a fixed size and takes no lock, because every request looks at it. It is only an estimate: a key can displace
-//! another one. A read that meets more than it has reserved starts again.
+//! The sizes come from this node's own rows and from the responses of other nodes. Every request looks them up, so they
+//! are in a hash table of fixed size that takes no lock. It gives only an estimate, because a key can displace another
+//! one. A read that finds more than it has reserved starts again.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -13,10 +14,12 @@ use crate::store::Store;
 use crate::versions::{LARGE_ROW_BYTES, counted_siblings_bytes};
 
 const SLOTS: usize = 1_024;
-/// The bits of a slot that have the size. The others have a part of the key's hash.
+/// The low half of a slot has the size. An empty slot is 0.
 const SIZE_BITS: u64 = u32::MAX as u64;
+/// The high half is the *tag*: a part of the key's hash, which tells apart the keys that share the slot.
+const TAG_BITS: u64 = !SIZE_BITS;
 
-/// See the [module](self).
+/// The sizes of the large siblings that this node has seen lately, by key.
 pub struct SiblingSizes {
     slots: Box<[AtomicU64]>,
 }
@@ -28,28 +31,33 @@ impl Default for SiblingSizes {
 }
 
 impl SiblingSizes {
-    /// The size of the key's siblings in bytes, if they were [large](crate::versions::COUNTED_SIBLINGS_BYTES) when last seen.
+    /// The size of the key's siblings in bytes, if they were [large](crate::versions::COUNTED_SIBLINGS_BYTES) when last
+    /// seen.
     pub fn get(&self, key: &Key) -> Option<usize> {
         let (slot, tag) = self.slot_of(key);
         let entry = slot.load(Ordering::Relaxed);
-        let is_known = entry != 0 && entry & !SIZE_BITS == tag;
-        is_known.then_some((entry & SIZE_BITS) as usize)
+        if entry == 0 || entry & TAG_BITS != tag {
+            return None;
+        }
+        Some((entry & SIZE_BITS) as usize)
     }
 
     /// Notes the size of the key's siblings. `None`: it has none, or they are small.
     pub fn note(&self, key: &Key, bytes: Option<usize>) {
         let (slot, tag) = self.slot_of(key);
         if let Some(bytes) = bytes {
-            slot.store(tag | SIZE_BITS.min(bytes as u64), Ordering::Relaxed);
-        } else if slot.load(Ordering::Relaxed) & !SIZE_BITS == tag {
+            let size = SIZE_BITS.min(bytes as u64);
+            slot.store(tag | size, Ordering::Relaxed);
+        } else if slot.load(Ordering::Relaxed) & TAG_BITS == tag {
+            // A small key clears only its own entry, so that it does not displace a large one.
             slot.store(0, Ordering::Relaxed);
         }
     }
 
-    /// The token would not do as a hash, because all keys of a group share it.
+    /// The key's slot and its tag. The token would not do as a hash, because all keys of a group share it.
     fn slot_of(&self, key: &Key) -> (&AtomicU64, u64) {
         let hash = xxh3_64(key.row());
-        (&self.slots[hash as usize % SLOTS], hash & !SIZE_BITS)
+        (&self.slots[hash as usize % SLOTS], hash & TAG_BITS)
     }
 }
 
@@ -74,15 +82,17 @@ impl SiblingLimits {
         self.sizes.get(key).is_some()
     }
 
-    /// Half of the limit. One value is at most the other half, so a key is reported before a write to it is refused.
+    /// The size from which a key is reported to operators as large: half of the limit. One value is at most the other
+    /// half, so a key is reported before a write to it is refused.
     pub(in crate::store) fn large_key_bytes(&self) -> usize {
         self.bytes_max().min(LARGE_ROW_BYTES) / 2
     }
 
-    /// Notes the size of a row that is written or read. Returns whether it should be marked as a troubled key.
+    /// Notes the size of a row that is written or read. Returns whether it is large enough to be reported to operators.
     pub(in crate::store) fn note_row(&self, key: &Key, envelope: &[u8]) -> bool {
         let siblings_bytes = counted_siblings_bytes(envelope);
         self.sizes.note(key, siblings_bytes);
+
         envelope.len() > LARGE_ROW_BYTES || siblings_bytes.is_some_and(|bytes| bytes > self.large_key_bytes())
     }
 }

@@ -1,4 +1,12 @@
-//! Locks on stripes of keys, held from the read until the write is queued (S1), and the queued writes of each stripe.
+//! Makes read-modify-write atomic for each key (S1), without holding a lock while a write waits for the disk.
+//!
+//! Keys are spread over a fixed number of *stripes*. Each stripe has a lock, and a list of its writes that are still in
+//! the engine's queue.
+//!
+//! 1. A write [locks](Stripes::lock) the stripe. It builds on the key's [last queued write](StripeGuard::latest), if
+//!    there is one, because the engine does not return that write yet.
+//! 2. It [adds itself](StripeGuard::push) to the list, is queued in the engine, and releases the lock.
+//! 3. When the engine is done with the write, the writer's thread [removes](Stripes::finish) it from the list.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,7 +38,7 @@ struct QueuedWrite {
 #[derive(Default)]
 struct StripeQueue {
     /// The id of the last write. While it is the same, no write has been queued.
-    next_id: u64,
+    last_id: u64,
     writes: VecDeque<QueuedWrite>,
 }
 
@@ -40,7 +48,8 @@ struct StripeQueue {
 struct Stripe {
     exclusive: Mutex<()>,
     queue: Mutex<StripeQueue>,
-    /// The highest dot counter when a hint of the stripe was last removed or lost.
+    /// The node's highest dot counter at the time when a hint of the stripe was last removed or lost. A fallback builds
+    /// its writes on its hints, and has to know which of its earlier writes they may lack.
     hints_forgotten_upto: AtomicU64,
 }
 
@@ -50,6 +59,7 @@ impl Stripe {
     }
 }
 
+/// All stripes of the store.
 pub(in crate::store) struct Stripes {
     stripes: Box<[Stripe]>,
 }
@@ -72,7 +82,8 @@ pub(in crate::store) struct StripeGuard<'a> {
 }
 
 impl Stripes {
-    /// Creates the stripes. Hints may have been removed or lost while dots had counters up to this one.
+    /// Creates the stripes. `counter` is the highest dot counter of earlier processes, any of whose hints may have been
+    /// removed or lost.
     pub(in crate::store) fn new(counter: u64) -> Self {
         let stripe = |_| Stripe { hints_forgotten_upto: counter.into(), ..Stripe::default() };
         Self { stripes: (0..STRIPES).map(stripe).collect() }
@@ -92,28 +103,31 @@ impl Stripes {
 
     /// Waits until every lock that is held now has been released.
     pub(in crate::store) fn pass(&self) {
-        self.stripes.iter().for_each(|stripe| drop(stripe.exclusive.lock()));
+        for stripe in &self.stripes {
+            drop(stripe.exclusive.lock());
+        }
     }
 
-    /// The moment for [`if_unchanged`](Self::if_unchanged). Take it before the engine is read. `None` while a write is
-    /// queued: a reader may miss it although it is done by the time the read ends.
+    /// The stripe's version, for [`if_unchanged`](Self::if_unchanged). Take it before the engine is read. `None` while
+    /// a write is queued, because the read may miss that write even if it is done by the time the read ends.
     pub(in crate::store) fn version(&self, token: Token) -> Option<StripeVersion> {
         let queue = self.of(token).queue.lock();
-        queue.writes.is_empty().then_some(StripeVersion(queue.next_id))
+        if queue.writes.is_empty() { Some(StripeVersion(queue.last_id)) } else { None }
     }
 
-    /// Calls `act` unless a write of the stripe was queued since this moment. Writes that are queued meanwhile wait for
-    /// `act`.
+    /// Calls `act` unless a write of the stripe was queued since this version was taken. No write of the stripe can be
+    /// queued while `act` runs.
     pub(in crate::store) fn if_unchanged(&self, token: Token, since: StripeVersion, act: impl FnOnce()) {
         let queue = self.of(token).queue.lock();
-        if queue.next_id == since.0 {
+        if queue.last_id == since.0 {
             act();
         }
     }
 
-    /// Removes a finished write from the queue and returns the callbacks that waited for it. `note` is called under the
-    /// queue's lock with the row, its envelope, and whether it is the last one. Otherwise a later write of the row, which
-    /// may already be published, is still queued.
+    /// Removes a finished write from the queue, and returns the callbacks that waited for it.
+    ///
+    /// `note` is called under the queue's lock with the row key, the envelope, and whether this was the row's last
+    /// queued write. If it was not, the later write may already be published.
     pub(in crate::store) fn finish(
         &self,
         token: Token,
@@ -121,8 +135,9 @@ impl Stripes {
         note: impl FnOnce(Bytes, Bytes, bool),
     ) -> Vec<WriteCallback> {
         let mut queue = self.of(token).queue.lock();
-        let at = queue.writes.iter().position(|pending| pending.id == id);
-        let Some(finished) = at.and_then(|at| queue.writes.remove(at)) else { return Vec::new() };
+        let position = queue.writes.iter().position(|pending| pending.id == id);
+        let Some(finished) = position.and_then(|position| queue.writes.remove(position)) else { return Vec::new() };
+
         let is_last = !queue.writes.iter().any(|pending| pending.row == finished.row);
         note(finished.row, finished.object, is_last);
         finished.waiters
@@ -130,7 +145,9 @@ impl Stripes {
 
     /// Like [`StripeGuard::forget_hint`], for all stripes.
     pub(in crate::store) fn forget_hints(&self, counter: u64) {
-        self.stripes.iter().for_each(|stripe| stripe.forget_hint(counter));
+        for stripe in &self.stripes {
+            stripe.forget_hint(counter);
+        }
     }
 
     /// Whether a write of the key is queued.
@@ -157,22 +174,23 @@ impl StripeGuard<'_> {
         self.latest_row(key.row(), generation)
     }
 
-    /// The same for any row that changes under this stripe's lock. A hint belongs to the stripe of its key.
+    /// Like [`latest`](Self::latest), for any row that changes under this stripe's lock. A hint belongs to the stripe
+    /// of its key.
     pub(in crate::store) fn latest_row(&self, row: &Bytes, generation: u64) -> Option<LatestWrite> {
         let queue = self.stripe.queue.lock();
         let pending = queue.writes.iter().rev().find(|pending| pending.row == row)?;
-        (pending.generation == generation).then(|| LatestWrite {
-            id: pending.id,
-            object: pending.object.clone(),
-            durability: pending.durability,
-        })
+        if pending.generation != generation {
+            return None;
+        }
+
+        Some(LatestWrite { id: pending.id, object: pending.object.clone(), durability: pending.durability })
     }
 
     /// Adds a write that is about to be queued, and returns its id.
     pub(in crate::store) fn push(&self, row: Bytes, generation: u64, durability: Durability, object: Bytes) -> u64 {
         let mut queue = self.stripe.queue.lock();
-        queue.next_id += 1;
-        let id = queue.next_id;
+        queue.last_id += 1;
+        let id = queue.last_id;
         queue.writes.push_back(QueuedWrite { id, row, generation, durability, object, waiters: Vec::new() });
         id
     }
@@ -183,7 +201,7 @@ impl StripeGuard<'_> {
         self.stripe.forget_hint(counter);
     }
 
-    /// The hints still contain every write with a higher counter that was coordinated here for absent replicas.
+    /// A counter above which the stripe's hints still contain every write that this node coordinated as a fallback.
     pub(in crate::store) fn hints_forgotten_upto(&self) -> u64 {
         self.stripe.hints_forgotten_upto.load(Ordering::SeqCst)
     }

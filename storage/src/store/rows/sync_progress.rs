@@ -1,38 +1,49 @@
 //! Tracks which of the queued writes are on disk.
+//!
+//! An *interval write*, with [`Durability::Interval`], is visible to reads before it is on disk. So is a *copy*: an
+//! interval write of a row from a partition transfer, which may not even be in the log. That matters in two places:
+//!
+//! - A replica that already has an incoming object may acknowledge it as durable without a write, but only if no such
+//!   write is outstanding.
+//! - Each message to a peer carries a numbered *disk report*, which says how much of this node's data is durable.
+//!
+//! Counters are enough, because an fsync covers all writes that were queued before it. If it covers as many interval
+//! writes as were ever begun, all of them are on disk.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use crate::engine::Durability;
 use crate::store::directory::starts::Start;
 use crate::store::recovery::disk_report::DiskProgress;
 
-/// Writes with [`Durability::Interval`](crate::engine::Durability::Interval) are published before they are on disk. A
-/// replica write that brings nothing new can be acknowledged as durable at once only if no such write is outstanding.
-///
-/// Counters are enough: an fsync covers all writes that were queued before it. If it covers as many interval writes as
-/// were ever begun, all of them are on disk.
+/// Counts the writes that were begun, queued and synced.
 #[derive(Debug)]
 pub(in crate::store) struct SyncProgress {
+    /// See [`total`](Self::total).
     total: AtomicU64,
     /// Whether a copy was begun since [`take_is_copying`](Self::take_is_copying) was last called.
     is_copying: AtomicBool,
+    /// The number of interval writes, counted before they are handed to the engine.
     interval_begun: AtomicU64,
+    /// The number of interval writes that the engine has queued or refused.
     interval_queued: AtomicU64,
+    /// How many of the queued interval writes an fsync has covered.
     interval_synced: AtomicU64,
     /// The value of `interval_queued` after the last copy.
     last_copy: AtomicU64,
     /// The highest sequence number of the engine that is known to be on disk.
     durable: AtomicU64,
     /// The number of disk reports sent to peers.
-    turn: AtomicU64,
-    /// Everything queued before this many reports is on disk.
-    over: AtomicU64,
+    reports_sent: AtomicU64,
+    /// Everything that was queued before the first this many reports is on disk.
+    reports_synced: AtomicU64,
 }
 
 /// What an fsync covers: the interval writes queued before it, and everything queued before this many disk reports.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::store) struct SyncPoint {
-    interval: u64,
-    turn: u64,
+    interval_queued: u64,
+    reports_sent: u64,
 }
 
 impl SyncProgress {
@@ -47,8 +58,8 @@ impl SyncProgress {
             interval_synced: AtomicU64::new(0),
             last_copy: AtomicU64::new(0),
             durable: AtomicU64::new(0),
-            turn: AtomicU64::new(0),
-            over: AtomicU64::new(0),
+            reports_sent: AtomicU64::new(0),
+            reports_synced: AtomicU64::new(0),
         }
     }
 
@@ -58,15 +69,15 @@ impl SyncProgress {
     }
 
     /// Call this before a write is queued.
-    pub(in crate::store) fn begin(&self, interval: bool) {
+    pub(in crate::store) fn begin(&self, durability: Durability) {
         self.total.fetch_add(1, Ordering::AcqRel);
-        if interval {
+        if durability == Durability::Interval {
             self.interval_begun.fetch_add(1, Ordering::SeqCst);
         }
     }
 
-    /// Like [`begin`](Self::begin), for a copy with interval durability. It is not in the [`total`](Self::total), so it causes
-    /// no barrier: the one who copies sends that.
+    /// Like [`begin`](Self::begin), for a copy. A copy is not in the [`total`](Self::total), so it does not trigger the
+    /// periodic fsync that follows other writes. The caller that copies asks for a sync itself.
     pub(in crate::store) fn begin_copy(&self) {
         self.is_copying.store(true, Ordering::Relaxed);
         self.interval_begun.fetch_add(1, Ordering::SeqCst);
@@ -74,7 +85,8 @@ impl SyncProgress {
 
     /// Like [`end`](Self::end), for a copy.
     pub(in crate::store) fn end_copy(&self) {
-        self.last_copy.fetch_max(self.interval_queued.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+        let queued = self.interval_queued.fetch_add(1, Ordering::SeqCst) + 1;
+        self.last_copy.fetch_max(queued, Ordering::SeqCst);
     }
 
     /// Whether a published copy may be neither in the log nor in a table. Call this after the row was read.
@@ -88,29 +100,35 @@ impl SyncProgress {
     }
 
     /// Call this after the write was queued or refused.
-    pub(in crate::store) fn end(&self, interval: bool) {
-        if interval {
+    pub(in crate::store) fn end(&self, durability: Durability) {
+        if durability == Durability::Interval {
             self.interval_queued.fetch_add(1, Ordering::SeqCst);
         }
     }
 
     /// Call this before a write with an fsync is queued.
     pub(in crate::store) fn sync_point(&self) -> SyncPoint {
-        SyncPoint { interval: self.interval_queued.load(Ordering::SeqCst), turn: self.turn.load(Ordering::SeqCst) }
+        SyncPoint {
+            interval_queued: self.interval_queued.load(Ordering::SeqCst),
+            reports_sent: self.reports_sent.load(Ordering::SeqCst),
+        }
     }
 
-    /// Call this when that write is done, with the engine's published sequence number.
+    /// Call this when the write with the fsync is done. `published` is the engine's published sequence number.
     pub(in crate::store) fn on_synced(&self, sync_point: SyncPoint, published: u64) {
-        self.interval_synced.fetch_max(sync_point.interval, Ordering::SeqCst);
+        self.interval_synced.fetch_max(sync_point.interval_queued, Ordering::SeqCst);
         self.durable.fetch_max(published, Ordering::SeqCst);
-        self.over.fetch_max(sync_point.turn, Ordering::SeqCst);
+        self.reports_synced.fetch_max(sync_point.reports_sent, Ordering::SeqCst);
     }
 
     /// The progress for a message about to be sent. The writes in the message must already be queued.
     pub(in crate::store) fn progress(&self, start: Start) -> DiskProgress {
-        let over = self.over.load(Ordering::SeqCst);
+        // `durable` must cover the synced reports, so the two are read in the opposite order to that of `on_synced`.
+        let reports_synced = self.reports_synced.load(Ordering::SeqCst);
         let durable = self.durable.load(Ordering::SeqCst);
-        DiskProgress { start, durable, turn: self.turn.fetch_add(1, Ordering::SeqCst), over }
+
+        let report_number = self.reports_sent.fetch_add(1, Ordering::SeqCst);
+        DiskProgress { start, durable, turn: report_number, over: reports_synced }
     }
 
     /// Returns true if everything published is on disk. Call this after the row was read.
@@ -131,9 +149,9 @@ mod tests {
         sync_progress.on_synced(sync_point, 1);
         assert!(sync_progress.all_synced());
 
-        sync_progress.begin(true);
+        sync_progress.begin(Durability::Interval);
         let too_early = sync_progress.sync_point();
-        sync_progress.end(true);
+        sync_progress.end(Durability::Interval);
         sync_progress.on_synced(too_early, 2);
         assert!(!sync_progress.all_synced());
         sync_progress.on_synced(sync_progress.sync_point(), 3);

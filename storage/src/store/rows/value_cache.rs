@@ -10,7 +10,6 @@ use std::hash::{BuildHasher, Hasher};
 use bytes::Bytes;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
-use rondo_ring::Token;
 
 /// The cost of an entry in addition to its bytes: two handles, two reference counts, its place in the table, and the
 /// rounding of the allocator. Measured with values of 100 bytes.
@@ -18,16 +17,21 @@ const ENTRY_BYTES: u64 = 256;
 /// The expected size of an entry, which determines the size of the table.
 const EXPECTED_BYTES: u64 = 512;
 
+/// The envelopes of recently used rows, by row key.
 pub(in crate::store) struct ValueCache {
     /// `None` if the cache has no memory.
-    rows: Option<Cache<Bytes, Bytes, Weight, TokenHash>>,
+    rows: Option<Cache<Bytes, Bytes, EntryWeight, TokenHash>>,
 }
 
 impl ValueCache {
     pub(in crate::store) fn new(bytes_max: u64) -> Self {
-        let items = usize::try_from(bytes_max / EXPECTED_BYTES).unwrap_or(usize::MAX);
-        let cache = || Cache::with(items, bytes_max, Weight, TokenHash, quick_cache::sync::DefaultLifecycle::default());
-        Self { rows: (bytes_max > 0).then(cache) }
+        if bytes_max == 0 {
+            return Self { rows: None };
+        }
+
+        let expected_entries = usize::try_from(bytes_max / EXPECTED_BYTES).unwrap_or(usize::MAX);
+        let lifecycle = quick_cache::sync::DefaultLifecycle::default();
+        Self { rows: Some(Cache::with(expected_entries, bytes_max, EntryWeight, TokenHash, lifecycle)) }
     }
 
     /// Returns a published envelope whose checksum was verified.
@@ -50,7 +54,9 @@ impl ValueCache {
 
     /// Removes all entries after the engine has lost rows.
     pub(in crate::store) fn clear(&self) {
-        self.rows.iter().for_each(Cache::clear);
+        if let Some(rows) = &self.rows {
+            rows.clear();
+        }
     }
 
     /// Returns true if [`put`](Self::put) has any effect.
@@ -59,10 +65,11 @@ impl ValueCache {
     }
 }
 
+/// Tells the cache how much memory an entry takes.
 #[derive(Clone)]
-struct Weight;
+struct EntryWeight;
 
-impl Weighter<Bytes, Bytes> for Weight {
+impl Weighter<Bytes, Bytes> for EntryWeight {
     fn weight(&self, row: &Bytes, envelope: &Bytes) -> u64 {
         ENTRY_BYTES + (row.len() + envelope.len()) as u64
     }
@@ -73,19 +80,20 @@ impl Weighter<Bytes, Bytes> for Weight {
 struct TokenHash;
 
 impl BuildHasher for TokenHash {
-    type Hasher = FirstBytes;
+    type Hasher = TokenHasher;
 
-    fn build_hasher(&self) -> FirstBytes {
-        FirstBytes(0)
+    fn build_hasher(&self) -> TokenHasher {
+        TokenHasher(0)
     }
 }
 
-struct FirstBytes(u64);
+/// Takes the token from the first bytes of a row key, and swaps its two halves.
+struct TokenHasher(u64);
 
-impl Hasher for FirstBytes {
+impl Hasher for TokenHasher {
     fn write(&mut self, bytes: &[u8]) {
         if let Some(token) = bytes.first_chunk() {
-            self.0 = u64::from_be_bytes(*token).rotate_left(size_of::<Token>() as u32 * 4);
+            self.0 = u64::from_be_bytes(*token).rotate_left(u64::BITS / 2);
         }
     }
 

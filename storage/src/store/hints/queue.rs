@@ -1,0 +1,144 @@
+//! Takes the rows of hints through the engine's queue, and keeps the ledger of hints in step with them.
+//!
+//! A hint is queued either in the batch of a local write of its key, or in a batch of hints only. Either way,
+//! [`StoreCore::push_hints`] adds it to the batch. [`StoreCore::finish_hints`] follows when the batch is done, or
+//! [`StoreCore::withdraw_hints`] if the engine refuses the batch.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rondo_ring::Token;
+use smallvec::SmallVec;
+
+use super::ledger::HintEntry;
+use crate::Key;
+use crate::engine::{Batch, Durability, EngineError, Keyspace, Write};
+use crate::store::rows::stripes::{StripeGuard, notify};
+use crate::store::write::KeyAccess;
+use crate::store::{Session, StoreCore, StoreError, WriteCallback};
+
+/// A hint's row that is about to be queued, and how it changes the ledger.
+pub(in crate::store) struct HintRow {
+    pub(super) row: Bytes,
+    /// The new value. Empty if the row is removed.
+    pub(super) value: Bytes,
+    /// The ledger's entry for the new hint. `None` if the row is removed.
+    pub(super) adds: Option<HintEntry>,
+    /// The ledger's entry for the hint that is replaced or removed.
+    pub(super) removes: Option<HintEntry>,
+}
+
+/// A [`HintRow`] that has been queued.
+#[derive(Clone, Copy)]
+pub(in crate::store) struct QueuedHint {
+    /// The write's id in its stripe.
+    id: u64,
+    pub(super) adds: Option<HintEntry>,
+    pub(super) removes: Option<HintEntry>,
+    is_removal: bool,
+}
+
+impl StoreCore {
+    /// Queues a batch of hints only, and releases the key's lock. On `Err` nothing is queued and `done` is not called.
+    pub(super) fn queue_hints(
+        self: &Arc<Self>,
+        access: KeyAccess<'_>,
+        key: &Key,
+        rows: SmallVec<HintRow, 1>,
+        durability: Durability,
+        done: WriteCallback,
+    ) -> Result<(), StoreError> {
+        let KeyAccess { stripe, session, entered, room, .. } = access;
+        let mut batch = Batch::new();
+        let queued = self.push_hints(&stripe, session, rows, durability, &mut batch);
+        let hints_to_withdraw = queued.clone();
+
+        let core = self.clone();
+        let token = key.token();
+        let period = entered.into_period();
+        let finish = Box::new(move |result: Result<(), EngineError>| {
+            core.finish_hints(token, &queued, &result);
+            core.writes.in_flight.leave(period);
+            done(result);
+        });
+
+        self.writes.sync_progress.begin(durability);
+        let submitted = self.submit(room.get(), session.generation, batch, durability, finish);
+        self.writes.sync_progress.end(durability);
+
+        if let Err(error) = submitted {
+            self.withdraw_hints(&stripe, &hints_to_withdraw);
+            self.writes.in_flight.leave(period);
+            return Err(StoreError::of_refused_batch(error));
+        }
+        Ok(())
+    }
+
+    /// Adds the rows to the stripe's queue and to the batch.
+    pub(in crate::store) fn push_hints(
+        &self,
+        stripe: &StripeGuard<'_>,
+        session: Session,
+        rows: SmallVec<HintRow, 1>,
+        durability: Durability,
+        batch: &mut Batch,
+    ) -> SmallVec<QueuedHint, 1> {
+        let mut queued = SmallVec::with_capacity(rows.len());
+        for HintRow { row, value, adds, removes } in rows {
+            // The ledger learnt of a new hint when it was admitted. It learns of a removal only here.
+            let is_removal = value.is_empty();
+            if is_removal {
+                self.hints.begin_removal();
+            }
+
+            let id = stripe.push(row.clone(), session.generation, durability, value.clone());
+            let value = if is_removal { None } else { Some(value) };
+            batch.push(Write { keyspace: Keyspace::Hints, key: row, value });
+            queued.push(QueuedHint { id, adds, removes, is_removal });
+        }
+        queued
+    }
+
+    /// Takes rows out of the ledger that were admitted, but will not be queued.
+    pub(super) fn withdraw_admitted(&self, rows: &[HintRow]) {
+        for row in rows {
+            self.hints.take_back(row.adds, row.removes);
+        }
+    }
+
+    /// Withdraws hints that the engine did not accept.
+    pub(in crate::store) fn withdraw_hints(&self, stripe: &StripeGuard<'_>, hints: &[QueuedHint]) {
+        for hint in hints {
+            stripe.withdraw(hint.id);
+            self.note_unwritten(hint);
+        }
+    }
+
+    /// Completes hints whose batch has succeeded or failed. Runs on the writer's thread.
+    pub(in crate::store) fn finish_hints(&self, token: Token, hints: &[QueuedHint], result: &Result<(), EngineError>) {
+        for hint in hints {
+            match result {
+                // A removed hint leaves the ledger only now. Until its removal is durable, it may come back (H5).
+                Ok(()) if hint.is_removal => self.hints.finish_removal(hint),
+                Ok(()) => self.hints.end_write(),
+                Err(_) => self.note_unwritten(hint),
+            }
+
+            let waiters = self.writes.stripes.finish(token, hint.id, |_, _, _| ());
+            notify(waiters, result);
+        }
+
+        if matches!(result, Err(EngineError::DiskFull)) {
+            self.writes.guard.full();
+        }
+    }
+
+    /// Tells the ledger that a row was not written. A removal has not changed the totals yet, but a new hint has.
+    fn note_unwritten(&self, hint: &QueuedHint) {
+        if hint.is_removal {
+            self.hints.end_write();
+        } else {
+            self.hints.take_back(hint.adds, hint.removes);
+        }
+    }
+}

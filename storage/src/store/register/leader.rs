@@ -1,0 +1,257 @@
+//! The leader's side of a register: it evaluates a request on its own copy of the key, under the key's lock, and writes
+//! the next version locally. The coordinator then sends that version to the other replicas.
+//!
+//! The leader may rely on its copy only if it wrote that copy in its present round. Otherwise an earlier leader may
+//! have written a later version. So the *first touch* of a key in a round takes two calls (L2):
+//!
+//! 1. [`Registers::propose`] returns [`StoreError::FirstTouch`].
+//! 2. The coordinator reads the key from a majority, and calls `propose` again with the result, a [`Consulted`].
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rondo_ring::Epoch;
+use rondo_simulation::mutant;
+use smallvec::SmallVec;
+
+use super::{Consulted, LocalCopy, Proposal, Proposed};
+use crate::store::buckets::generations::Writer;
+use crate::store::facts::KeyKnowledge;
+use crate::store::rows::index::{IndexChange, IndexEntries};
+use crate::store::rows::large_json::WriteInput;
+use crate::store::status::add_one;
+use crate::store::write::{Cause, KeyAccess, QueuedRow};
+use crate::store::{IoMode, Registers, StoreCore, StoreError, WriteCallback};
+use crate::versions::row::register::{Kept, Verdict, evaluate};
+use crate::versions::{ActorId, Dot, Object, Round};
+
+/// What the leader knows when it touches a key for the first time in its round.
+#[derive(Clone, Copy)]
+struct FirstTouch<'a> {
+    consulted: &'a Consulted,
+    /// The digest of the leader's own copy. `None` if it has none.
+    own_digest: Option<u64>,
+}
+
+impl FirstTouch<'_> {
+    /// Whether all consulted replicas hold exactly what the leader holds now.
+    fn is_unanimous(self) -> bool {
+        self.consulted.agree_with == Some(self.own_digest)
+    }
+}
+
+impl Registers<'_> {
+    /// Carries out a request as the leader of the key (S8). `consulted` is needed after a [`StoreError::FirstTouch`].
+    /// See [`update`](crate::store::Store::update) for `planned`, `mode` and `claim`.
+    ///
+    /// # Errors
+    /// [`StoreError::NotLeader`], with the round that this node has promised: first get the promise of a majority, and
+    /// call [`lead`](Self::lead).
+    pub fn propose(
+        &self,
+        proposal: &Proposal,
+        consulted: Option<&Consulted>,
+        planned: Epoch,
+        mode: IoMode,
+        claim: impl FnOnce() -> Option<WriteCallback>,
+    ) -> Result<Proposed, StoreError> {
+        let core = self.core;
+        let key = &proposal.key;
+        core.check_space(proposal.room())?;
+        let serving = core.serving()?;
+
+        let (access, state) = core.admit(key, Writer::Leader(proposal.n), None, planned, mode)?;
+        if let Some(change) = proposal.change() {
+            access.gate.check_author(&change.metadata)?;
+        }
+        access.room.set(proposal.room());
+        core.recovery.troubled.check_json(&access, key, &state, WriteInput::Change(proposal.change()), mode)?;
+
+        if !core.recovery.eligibility.covers_bucket(key.token(), || proposal.n.get()) {
+            return Err(StoreError::Distrusted);
+        }
+        let group = serving.rounds.group(key.token(), proposal.n);
+        let round = serving.rounds.led_round(group, planned, access.session.generation)?;
+
+        // Each N has its own rounds. After a conversion to another N, fencing numbers could go back, so the bucket
+        // names the lowest round that may write it.
+        let allows_lower_rounds = mutant("converts to lower rounds");
+        if round < access.gate.rule.first_round && !allows_lower_rounds {
+            return Err(StoreError::Outvoted(access.gate.rule.first_round));
+        }
+
+        let local = LocalCopy::of(state, access.gate.generation())?;
+
+        // A write has failed since the key was locked. It may have been the latest version of this key.
+        if core.engine.generation() != access.session.generation {
+            return Err(StoreError::NotLeader(round));
+        }
+
+        let skips_majority = mutant("judges alone");
+        if local.round() == Some(round) || skips_majority {
+            return core.decide(access, proposal, round, local, None, claim);
+        }
+
+        let own_digest = local.envelope.as_ref().and_then(|envelope| Object::digest(envelope));
+        match consulted {
+            Some(consulted) if consulted.round == round => {
+                core.decide(access, proposal, round, local, Some(FirstTouch { consulted, own_digest }), claim)
+            }
+            _ => Err(StoreError::FirstTouch { round, digest: own_digest }),
+        }
+    }
+}
+
+impl StoreCore {
+    /// Evaluates a request on the latest version of its key, and writes a new version if one is needed.
+    fn decide(
+        self: &Arc<Self>,
+        access: KeyAccess<'_>,
+        proposal: &Proposal,
+        round: Round,
+        local: LocalCopy,
+        first_touch: Option<FirstTouch<'_>>,
+        claim: impl FnOnce() -> Option<WriteCallback>,
+    ) -> Result<Proposed, StoreError> {
+        let skips_majority = mutant("judges alone");
+        let knows_latest = first_touch.is_some() || local.round() == Some(round);
+        assert!(
+            knows_latest || skips_majority,
+            "invariant: a leader decides on its own version, or on what a majority has told it (L2)"
+        );
+
+        let is_time_unknown = self.clock.is_unknown();
+        let now_us = self.clock.now_us();
+        let mut current = latest_version(&access, proposal, round, &local, first_touch)?;
+        if is_time_unknown && depends_on_time(proposal, &current) {
+            return Err(StoreError::UnknownTime);
+        }
+
+        let verdict = if proposal.operation.writes() {
+            let knowledge = KeyKnowledge::of(self, &proposal.key)?;
+            let facts = knowledge.facts(access.session, now_us);
+            let verdict = evaluate(&current, &proposal.operation, proposal.attempted_after, &facts)
+                .map_err(|refusal| self.counters.refused(refusal))?;
+            self.registers.waiters.arbitrate(proposal, verdict, || self.clock.steady())
+        } else {
+            Verdict::READ
+        };
+        let done = claim().ok_or(StoreError::GivenUp)?;
+
+        // An earlier attempt of the request may be on a minority of the replicas. It must not take effect after this
+        // response, so a majority has to get a later version, even if the request changes nothing.
+        let has_earlier_attempt = proposal.may_have_earlier_attempt();
+        let is_decided = !has_earlier_attempt && first_touch.is_some_and(FirstTouch::is_unanimous);
+
+        let next = match verdict {
+            Verdict::Write(next) => next,
+            // A majority holds exactly the version on which the request was evaluated.
+            Verdict::Keep(kept) if is_decided => {
+                done(Ok(()));
+                return Ok(Proposed::decided(kept.outcome, local.envelope, round));
+            }
+            // The version is of this round, but a majority still has to confirm that it has it.
+            Verdict::Keep(Kept { outcome, .. }) if first_touch.is_none() => {
+                let kept = local.object.register().map(|version| version.dot).filter(|dot| Round::of(*dot) == round);
+                let object = self.make_durable(access, &proposal.key, proposal.durability(), local, done)?;
+                return Ok(Proposed { outcome, object: Some(object), is_decided: false, kept, round });
+            }
+            // No replica in the majority has a version.
+            Verdict::Keep(kept) if current.register().is_none() && !has_earlier_attempt => {
+                done(Ok(()));
+                return Ok(Proposed::decided(kept.outcome, None, round));
+            }
+            // An earlier leader may not have got the version to a majority, so it is written again in this round.
+            Verdict::Keep(kept) => kept.write_again(&current),
+        };
+
+        let dot = self.next_dot(proposal, round, &current)?;
+        let outcome = next.write(&mut current, dot);
+        let object = self.write_version(access, proposal, &local, &current, done)?;
+        Ok(Proposed { outcome, object: Some(object), is_decided: false, kept: None, round })
+    }
+
+    /// Returns the dot for the version after `current`. It is above the stable context, and above `current` even if
+    /// replicas with old disks have given this round to another leader as well (L7).
+    fn next_dot(&self, proposal: &Proposal, round: Round, current: &Object) -> Result<Dot, StoreError> {
+        let key = &proposal.key;
+        let serving = self.serving()?;
+
+        let stable_counter = serving.stable.of(key).seen.highest(ActorId::REGISTER);
+        let current_counter = current.register().map_or(0, |version| version.dot.counter);
+        let group = serving.rounds.group(key.token(), proposal.n);
+        let sequence = serving.rounds.next_sequence(group, round, stable_counter.max(current_counter))?;
+
+        let dot = round.dot(sequence);
+        assert_eq!(Round::of(dot), round, "invariant: a leader writes only in the round that it was promised (S8)");
+
+        let may_descend = mutant("writes below reaped registers");
+        let is_later = current.register().is_none_or(|version| version.dot.counter < dot.counter);
+        assert!(is_later || may_descend, "invariant: the versions of a key ascend (L7)");
+        Ok(dot)
+    }
+
+    /// Replaces the local copy with the object, and returns the object's envelope.
+    fn write_version(
+        self: &Arc<Self>,
+        access: KeyAccess<'_>,
+        proposal: &Proposal,
+        local: &LocalCopy,
+        object: &Object,
+        done: WriteCallback,
+    ) -> Result<Bytes, StoreError> {
+        let key = &proposal.key;
+        let mut index = IndexChange { before: Some(IndexEntries::of(&local.object)), after: IndexEntries::of(object) };
+        index.forget_unless(self.recovery.eligibility.covers(key.token()));
+
+        let envelope = object.encode();
+        let row = QueuedRow {
+            replaced: local.replaced(),
+            object: envelope.clone(),
+            durability: proposal.durability(),
+            hints: SmallVec::new(),
+            index,
+            cause: Cause::of_register(local.object.appearance(), object.appearance()),
+        };
+        self.commit(access, key, row, done)?;
+
+        add_one(&self.counters.updates);
+        Ok(envelope)
+    }
+}
+
+/// Returns the latest version of the key: the local copy, or what a majority has reported if that is later.
+fn latest_version(
+    access: &KeyAccess<'_>,
+    proposal: &Proposal,
+    round: Round,
+    local: &LocalCopy,
+    first_touch: Option<FirstTouch<'_>>,
+) -> Result<Object, StoreError> {
+    let mut latest = local.object.clone();
+    if let Some(first_touch) = first_touch
+        && let Some(greatest) = &first_touch.consulted.greatest
+    {
+        latest.merge(Object::decode(greatest)?);
+    }
+
+    access.gate.check(Writer::Leader(proposal.n), Some(latest.generation))?;
+    let latest = latest.into_register();
+
+    // The version can be from a later round if the partition has moved to new replicas, and they elected this leader
+    // without knowing how far the rounds had come.
+    if let Some(version) = latest.register()
+        && Round::of(version.dot) > round
+    {
+        return Err(StoreError::Outvoted(Round::of(version.dot)));
+    }
+    Ok(latest)
+}
+
+/// Whether the request sets a TTL, or changes a value that has one.
+fn depends_on_time(proposal: &Proposal, current: &Object) -> bool {
+    let Some(change) = proposal.change() else { return false };
+
+    let value_has_ttl = current.register().is_some_and(|version| version.metadata.expires_us != 0);
+    value_has_ttl || change.ttl.is_some()
+}
