@@ -1,6 +1,19 @@
-//! The storage engine interface: ordered, durable key-value maps. `disk` stores them in files, `memory` serves
-//! simulation and models. One conformance test runs against both.
+//! The storage engine: ordered, durable maps from byte keys to byte values. It knows nothing of versions or
+//! replication. The store (`rondo-storage`) keeps a node's objects, hints and indexes in it.
 //!
+//! Start with the [`Engine`] trait in this file, and then read `src/disk.rs`. [`DiskEngine`] is an LSM tree with a
+//! commit log. [`MemoryEngine`] stands in for it in simulations and models. One conformance test runs against both.
+//!
+//! # Terms
+//! - A caller submits a *batch* of writes with a callback, `done`, which later receives the result.
+//! - Batches get consecutive *sequence numbers*. A batch is *published* when readers can see it.
+//! - The engine's *generation* counts write failures (E6). It is unrelated to the generation of a bucket.
+//! - The disk engine keeps a large value apart from its key. A short *summary* of the value stays with the key, so a
+//!   caller that needs only the summary does not read the value.
+//! - The *reserve* is free disk space that new values should leave, so that deletes can still be written.
+//! - An *erasure* rewrites files until they no longer contain replaced or removed rows.
+//!
+//! # Invariants
 //! Every implementation guarantees:
 //! - **E1** A batch is applied completely or not at all, also across a crash.
 //! - **E2** `done` is called exactly once per accepted batch. On success the batch is then readable and, with
@@ -12,9 +25,10 @@
 //!   under an older generation fails and is never written. So a write that is based on a queued write cannot commit if
 //!   that one failed.
 //! - **E7** A crash loses only the last batches: if a batch is there afterwards, so is every earlier one.
-//! - **E8** A batch is accepted only if the disk has room to write it to the log and to a table, beside all batches that were
-//!   accepted before. Otherwise `submit` returns [`EngineError::DiskFull`] at once.
-//! - **E9** When an [erasure](Engine::erase) is complete, no file has a row that was replaced or removed before it began.
+//! - **E8** A batch is accepted only if the disk has room to write it to the log and to a table, in addition to all
+//!   batches that were accepted before. Otherwise `submit` returns [`EngineError::DiskFull`] at once.
+//! - **E9** When an [erasure](Engine::erase) is complete, no file has a row that was replaced or removed before it
+//!   began.
 //!
 //! # Code map
 //! `src/disk.rs` commits writes in groups. `src/disk/background.rs` flushes and compacts them into tables, and
@@ -25,6 +39,7 @@ mod erasure;
 pub mod memory;
 mod options;
 mod reads;
+mod status;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -37,6 +52,7 @@ pub use erasure::ErasureError;
 pub use memory::MemoryEngine;
 pub use options::EngineOptions;
 pub use reads::{NeedsValue, Order, Rows, ScanPart, Scanned, SizeInSummary, Summarize};
+pub use status::{Damage, EngineStatus, ScrubProgress};
 
 /// Maximum length of a key in bytes. The minimum is 1.
 pub const KEY_BYTES_MAX: usize = 4_096;
@@ -55,11 +71,11 @@ pub enum Keyspace {
     /// Row key (token ‖ bucket ‖ 0 ‖ key) → object envelope.
     Objects = 0,
     /// bucket ‖ 0 ‖ key → empty value, for ordered listings. Only keys that have a value are here. The entries of
-    /// indexes come before all buckets.
+    /// secondary indexes are here too, and sort before all buckets.
     Names = 1,
     /// Hints: writes kept for unreachable replicas.
     Hints = 2,
-    /// The node's own metadata, and when values expire.
+    /// The node's own metadata, and the expiry times of values.
     Meta = 3,
 }
 
@@ -123,95 +139,26 @@ pub enum EngineError {
     Closed,
 }
 
-/// Counters for metrics and tests. Totals count from the start of the engine.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the field names say what is counted, with the unit last")]
-pub struct EngineStatus {
-    pub batches_total: u64,
-    pub groups_total: u64,
-    pub log_bytes_total: u64,
-    pub fsyncs_total: u64,
-    /// The total duration of these syncs of the commit log.
-    pub fsync_time_total: std::time::Duration,
-    /// The age of the commit log's write or sync in progress, or zero. It grows while the disk hangs.
-    pub log_wait: std::time::Duration,
-    /// The age of the oldest read of a table that is in progress, or zero.
-    pub read_wait: std::time::Duration,
-    pub flushes_total: u64,
-    pub compactions_total: u64,
-    pub stall_ms_total: u64,
-    pub memtable_bytes: u64,
-    pub log_bytes: u64,
-    pub table_bytes: u64,
-    pub queue_len: usize,
-    /// Writes fail now or will fail soon. Reads continue.
-    pub failing: bool,
-    /// The last write has failed. Unlike `failing`, this is false for damage that no write has met.
-    pub last_write_failed: bool,
-    /// The reason why tables cannot be written or read: a full disk, an I/O error or damage.
-    pub trouble: Option<String>,
-    /// Highest published sequence number. A restart continues from the last batch on disk.
-    pub published: u64,
-    /// The tables have the batches up to this one.
-    pub flushed: u64,
-}
-
-impl EngineStatus {
-    /// The size of the data, including what has yet to be written to a table.
-    pub fn data_bytes(&self) -> u64 {
-        self.table_bytes + self.memtable_bytes
-    }
-}
-
-/// A range of keys that the engine cannot read completely, because a checksum does not match. Rows outside the range
-/// are intact.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Damage {
-    /// The keyspace of the range.
-    pub keyspace: Keyspace,
-    /// The first key that may be affected.
-    pub first: Bytes,
-    /// The last key that may be affected. `None`: the range has no upper end.
-    pub last: Option<Bytes>,
-}
-
-impl Damage {
-    /// Damage of a single row.
-    pub fn of_row(keyspace: Keyspace, key: Bytes) -> Self {
-        Self { keyspace, first: key.clone(), last: Some(key) }
-    }
-
-    /// True if the range contains the key.
-    pub fn covers(&self, keyspace: Keyspace, key: &[u8]) -> bool {
-        let is_before_the_end = self.last.as_ref().is_none_or(|last| *key <= **last);
-        keyspace == self.keyspace && *self.first <= *key && is_before_the_end
-    }
-}
-
-/// Progress of a scrub.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ScrubProgress {
-    /// Bytes read by this step.
-    pub bytes: u64,
-    /// Estimated bytes left in the current pass. 0: the pass is complete, and the next step begins a new one.
-    pub left_bytes: u64,
-}
-
-/// Saves something that follows from the rows whenever these are flushed, so that a start after a crash need not read them all.
+/// Lets the caller save state that it derives from the rows, such as Merkle trees, with each flush. After a crash, it
+/// can then update that state from the [`Replay`] instead of reading every row.
 pub trait FlushObserver: Send + Sync {
-    /// The memtables are closed after the batch `published`. Its `done` and all earlier ones have been called, and no later one.
-    /// Runs on the writer's thread, so it must not block. The returned row is flushed with these memtables, and never logged.
+    /// Called when the memtables are closed for a flush. `published` is their last batch: `done` has been called for it
+    /// and for all earlier batches, and for no later one.
+    ///
+    /// The returned row is flushed with these memtables, and never logged. This runs on the writer's thread, so it must
+    /// not block.
     fn closed(&self, published: u64) -> Option<Write>;
 
-    /// The tables of closed memtables are written, and are about to be named in the manifest. May wait for the disk.
+    /// Called when a flush has written its tables, just before it adds them to the manifest, which lists the tables in
+    /// use. May wait for the disk.
     fn flushing(&self);
 }
 
 /// What the commit log added to the tables when the engine was opened.
 pub struct Replay {
-    /// The tables had the batches up to this one.
+    /// The sequence number of the last batch that was already in the tables.
     pub flushed: u64,
-    /// The rows of [`Keyspace::Objects`] that later batches wrote. Each step may wait for the disk.
+    /// The rows of [`Keyspace::Objects`] that later batches wrote. Each call of `next` may wait for the disk.
     pub rows: Box<dyn Iterator<Item = ReplayedRow> + Send>,
 }
 
@@ -219,7 +166,7 @@ pub struct Replay {
 pub struct ReplayedRow {
     /// The key of the row.
     pub key: Bytes,
-    /// What the tables had.
+    /// The row's value or summary in the tables. `Ok(None)` if it had none.
     pub before: Result<Option<Scanned>, EngineError>,
     /// The last value in the log. `None` if the row was removed.
     pub after: Option<Bytes>,
@@ -233,6 +180,8 @@ pub trait PinnedObjects: Send + Sync {
 
 /// Ordered, durable maps. Reads are synchronous and may wait for the disk unless their documentation says otherwise.
 /// Writes never block.
+///
+/// The default methods suit a simple engine, such as [`MemoryEngine`]. [`DiskEngine`] overrides nearly all of them.
 pub trait Engine: Send + Sync + 'static {
     /// Like [`get`](Self::get), but reads only from memory, which includes the system's page cache. Never waits for the
     /// disk, nor for a thread that does. Returns `None` if the tables have to be read from disk.
@@ -241,24 +190,26 @@ pub trait Engine: Send + Sync + 'static {
         None
     }
 
-    /// The approximate length of a value in [`Keyspace::Objects`], or 0 if there is none. A large value is not read. `None` if a
-    /// read fails.
+    /// Returns the approximate length of a value in [`Keyspace::Objects`], or 0 if there is none. A large value is not
+    /// read. Returns `None` if a read fails.
     fn size(&self, key: &[u8], size_in: SizeInSummary) -> Option<usize> {
         let _ = size_in;
-        Some(self.get(Keyspace::Objects, key).ok()?.map_or(0, |value| value.len()))
+        let value = self.get(Keyspace::Objects, key).ok()?;
+        Some(value.map_or(0, |value| value.len()))
     }
 
     /// Like [`size`](Self::size), but returns `None` instead of waiting for the disk.
     fn size_from_memory(&self, key: &[u8], size_in: SizeInSummary) -> Option<usize> {
         let _ = size_in;
-        Some(self.get_from_memory(Keyspace::Objects, key)?.ok()?.map_or(0, |value| value.len()))
+        let value = self.get_from_memory(Keyspace::Objects, key)?.ok()?;
+        Some(value.map_or(0, |value| value.len()))
     }
 
     /// Returns the last published value of a key.
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
-    /// Like [`get`](Self::get) in [`Keyspace::Objects`], but does not read a value that has a summary. So it does not find the
-    /// damage of such a value.
+    /// Like [`get`](Self::get) in [`Keyspace::Objects`], but does not read a value that has a summary. So it does not
+    /// find the damage of such a value.
     fn get_summary(&self, key: &[u8]) -> Result<Option<Scanned>, EngineError> {
         Ok(self.get(Keyspace::Objects, key)?.map(Scanned::Value))
     }
@@ -269,8 +220,8 @@ pub trait Engine: Send + Sync + 'static {
         Some(found.map(|value| value.map(Scanned::Value)))
     }
 
-    /// Loads these rows of [`Keyspace::Objects`] into the page cache, many at a time. A loop that then reads them does not wait
-    /// for the disk once for each. May wait for the disk itself. It is only advice, and changes no result.
+    /// Loads these rows of [`Keyspace::Objects`] into the page cache, many at a time. A loop that then reads them does
+    /// not wait for the disk once for each. May wait for the disk itself. It is only advice, and changes no result.
     fn prefetch(&self, keys: &[Bytes], needs_value: NeedsValue) {
         let _ = (keys, needs_value);
     }
@@ -282,7 +233,7 @@ pub trait Engine: Send + Sync + 'static {
         self.scan_bytes(keyspace, from, to, limit, SCAN_BYTES_MAX)
     }
 
-    /// Like [`scan`](Self::scan), with another size after which the page ends. What is not needed is then not read.
+    /// Like [`scan`](Self::scan), but the page ends as soon as its values add up to `bytes_max`.
     fn scan_bytes(
         &self,
         keyspace: Keyspace,
@@ -292,8 +243,11 @@ pub trait Engine: Send + Sync + 'static {
         bytes_max: usize,
     ) -> Result<Rows, EngineError>;
 
-    /// Like [`scan`](Self::scan), but in either order, and ends at the first removed row after `examined_max` rows.
-    /// Removed rows take time until the engine has merged their tables, but long runs of removed names do so only once.
+    /// Like [`scan`](Self::scan), but in either order, and with a limit on the work.
+    ///
+    /// A scan has to step over removed rows until the engine has merged their tables. Once it has examined
+    /// `examined_max` rows, it therefore ends at the next removed row. In [`Keyspace::Names`], the disk engine
+    /// remembers long runs of removed rows, and later scans skip them.
     ///
     /// By default a descending scan reads the whole range, which suits only an engine with few rows.
     fn scan_part(
@@ -313,11 +267,12 @@ pub trait Engine: Send + Sync + 'static {
                 all.into_iter().rev().take(limit).collect()
             }
         };
+
         Ok(ScanPart { examined: rows.len(), rows, stopped_at: None })
     }
 
-    /// Like [`scan`](Self::scan) of [`Keyspace::Objects`], but does not read the values that have a summary. So it does not
-    /// find their damage.
+    /// Like [`scan`](Self::scan) of [`Keyspace::Objects`], but does not read the values that have a summary. So it does
+    /// not find their damage.
     fn scan_summaries(
         &self,
         from: &[u8],
@@ -328,8 +283,8 @@ pub trait Engine: Send + Sync + 'static {
         Ok(rows.into_iter().map(|(key, value)| (key, Scanned::Value(value))).collect())
     }
 
-    /// Keeps the objects of all published batches readable as they are now. It does not wait for the disk. The memtables and
-    /// the files of this moment take their space until the result is dropped.
+    /// Takes a snapshot of the objects in all published batches, without waiting for the disk. The current memtables
+    /// and files are not freed until the snapshot is dropped.
     fn pin_objects(&self) -> Result<Box<dyn PinnedObjects>, EngineError> {
         Err(EngineError::Read("this engine keeps no earlier states".into()))
     }
@@ -342,12 +297,14 @@ pub trait Engine: Send + Sync + 'static {
     /// Asks for a flush of the memtables, and does not wait for it. An engine that is busy may ignore this.
     fn request_flush(&self) {}
 
-    /// Returns the replay, once. The files of the tables that it reads take space until it is dropped.
+    /// Returns what the commit log added at the start. Only the first call returns it. The table files that the replay
+    /// reads take up disk space until it is dropped.
     fn take_replay(&self) -> Option<Replay> {
         None
     }
 
-    /// Lets the engine keep large values apart from their keys, also after a restart. Release f0c303f cannot read such files.
+    /// Lets the engine keep large values apart from their keys, also after a restart. Release 0.1.0 (f0c303f) cannot
+    /// read such files.
     fn keep_values_apart(&self) {}
 
     /// Sets the function that summarises the large values which are written from now on.
@@ -355,8 +312,8 @@ pub trait Engine: Send + Sync + 'static {
         let _ = summarize;
     }
 
-    /// Sets the free bytes of the file system below which the caller refuses writes. Near them, the engine tolerates less
-    /// garbage.
+    /// Sets the reserve: the caller refuses writes when the file system has fewer free bytes than this. As the free
+    /// space nears the reserve, the engine reclaims the space of replaced and removed rows sooner.
     fn set_reserve(&self, bytes: u64) {
         let _ = bytes;
     }
@@ -395,9 +352,10 @@ pub trait Engine: Send + Sync + 'static {
         self.submit(generation, batch, durability, done)
     }
 
-    /// Like [`submit_values`](Self::submit_values), for rows that are copied from another node in bulk. They have no durability
-    /// of their own, and even the end of the process may lose them. They are on disk when a later batch is (E7), or after
-    /// [`close`](Self::close). Copies in the order of their keys are the fastest.
+    /// Like [`submit_values`](Self::submit_values), for rows that are copied from another node in bulk.
+    ///
+    /// Copies may bypass the commit log, so even a crash of the process may lose them. They are on disk when a later
+    /// batch is (E7), or after [`close`](Self::close). Copying is fastest in key order.
     fn submit_copy(&self, generation: u64, batch: Batch, done: BatchCallback) -> Result<(), EngineError> {
         self.submit(generation, batch, Durability::Interval, done)
     }
@@ -405,13 +363,13 @@ pub trait Engine: Send + Sync + 'static {
     /// Ends the engine's threads, if it has any, and waits for them. Its files do not change after that.
     fn end_threads(&self) {}
 
-    /// Returns the damage that was found and not given up yet. Cheap.
+    /// Returns the damage that was found and has not been passed to [`give_up`](Self::give_up) yet. Cheap.
     fn damage(&self) -> Vec<Damage> {
         Vec::new()
     }
 
     /// Allows the engine to drop the rows in this range that it cannot read. Such a row is then missing or has an older
-    /// value. Before the call, the caller must durably record that this node's answers for the range do not count.
+    /// value. Before the call, the caller must durably record that this node's responses for the range do not count.
     fn give_up(&self, damage: &Damage) {
         let _ = damage;
     }
@@ -426,8 +384,10 @@ pub trait Engine: Send + Sync + 'static {
         Ok(ScrubProgress::default())
     }
 
-    /// Takes the next step of an erasure (E9), about `bytes_max` bytes on average. Waits for the disk. Returns an estimate of the
-    /// bytes that are left. After 0 or an error, the next step begins a new erasure.
+    /// Takes the next step of an erasure, which removes replaced and removed rows from all files (E9). A step covers
+    /// about `bytes_max` bytes on average, and waits for the disk.
+    ///
+    /// Returns an estimate of the bytes that are left. After 0 or an error, the next step begins a new erasure.
     fn erase(&self, bytes_max: u64) -> Result<u64, ErasureError> {
         let _ = bytes_max;
         Ok(0)
@@ -458,17 +418,20 @@ pub trait Engine: Send + Sync + 'static {
 fn check_batch(batch: &Batch) -> Result<u64, EngineError> {
     let mut bytes = 0;
     for write in batch {
-        let (key, value) = (write.key.len(), write.value.as_ref().map_or(0, Bytes::len));
+        let key = write.key.len();
         if key == 0 || key > KEY_BYTES_MAX {
             return Err(EngineError::Write(format!("a key has {key} bytes; 1 to {KEY_BYTES_MAX} are allowed")));
         }
+
+        let value = write.value.as_ref().map_or(0, Bytes::len);
         if value > VALUE_BYTES_MAX {
-            return Err(EngineError::Write(format!(
-                "a value has {value} bytes; at most {VALUE_BYTES_MAX} are allowed"
-            )));
+            let reason = format!("a value has {value} bytes; at most {VALUE_BYTES_MAX} are allowed");
+            return Err(EngineError::Write(reason));
         }
+
         bytes += (key + value) as u64;
     }
+
     if bytes > BATCH_BYTES_MAX {
         return Err(EngineError::Write(format!("a batch has {bytes} bytes; at most {BATCH_BYTES_MAX} are allowed")));
     }

@@ -1,5 +1,8 @@
-//! An engine in memory, for simulation and models. It has the contract of the disk engine. A test decides when a commit
-//! finishes, when one fails, what is damaged, and what a crash loses.
+//! An [`Engine`] that keeps its rows in memory, for the simulator, models and tests.
+//!
+//! It gives the same guarantees as the disk engine, but has no threads or files. A test controls what a real disk
+//! leaves to chance: when a batch finishes ([`MemoryEngine::hold`]), which batch fails ([`MemoryEngine::fail_next`]),
+//! which rows are damaged ([`MemoryEngine::damage_row`]), and what a crash loses ([`MemoryEngine::crash`]).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -30,30 +33,41 @@ pub enum CrashLoss {
 /// An engine in memory. Every batch finishes inside its `submit`, unless [`MemoryEngine::hold`] was called.
 #[derive(Default)]
 pub struct MemoryEngine {
-    state: Mutex<State>,
+    state: Mutex<MemoryState>,
+    /// The number of write failures so far. A batch that was built before the last one is rejected (E6).
     generation: AtomicU64,
     summarize: Mutex<Option<Summarize>>,
 }
 
 #[derive(Default)]
-struct State {
+struct MemoryState {
     is_short_of_space: bool,
+    /// The rows of each keyspace.
     maps: [BTreeMap<Bytes, Bytes>; 4],
     queue: VecDeque<WaitingBatch>,
-    held: bool,
+    /// True if batches wait in the queue until the test finishes them.
+    is_held: bool,
+    /// The errors with which the next batches fail, one for each batch.
     failures: VecDeque<EngineError>,
+    /// The error for batches that were already in the queue when a batch failed.
     last_failure: Option<EngineError>,
+    /// Rows whose reads fail as if a checksum did not match.
     damaged: BTreeSet<(Keyspace, Bytes)>,
     /// Rows that are missing because of damage to the commit log.
     lost: BTreeSet<(Keyspace, Bytes)>,
     refuses_reads: bool,
-    /// Previous values of the rows that a power loss reverts, latest write last.
-    unsynced: Vec<Undo>,
+    /// The writes that a power loss reverts, latest write last.
+    unsynced: Vec<UnsyncedWrite>,
     status: EngineStatus,
     closed: bool,
 }
 
-type Undo = (Keyspace, Bytes, Option<Bytes>);
+/// What is needed to revert a write.
+struct UnsyncedWrite {
+    keyspace: Keyspace,
+    key: Bytes,
+    previous_value: Option<Bytes>,
+}
 
 struct WaitingBatch {
     generation: u64,
@@ -77,12 +91,12 @@ impl MemoryEngine {
 
     /// Makes further batches wait for [`MemoryEngine::step`] or [`MemoryEngine::release`].
     pub fn hold(&self) {
-        self.state.lock().held = true;
+        self.state.lock().is_held = true;
     }
 
     /// Finishes all waiting batches. Further batches finish at once.
     pub fn release(&self) {
-        self.state.lock().held = false;
+        self.state.lock().is_held = false;
         while self.step() {}
     }
 
@@ -93,7 +107,8 @@ impl MemoryEngine {
             return false;
         };
         let result = self.finish(&mut state, pending.generation, pending.batch, pending.durability);
-        // A `done` callback may submit another batch.
+
+        // The callback may submit another batch, which needs the lock.
         drop(state);
         (pending.done)(result);
         true
@@ -110,7 +125,7 @@ impl MemoryEngine {
         self.state.lock().failures.push_back(error);
     }
 
-    /// Pretends that the free space is below the reserve, or no longer is.
+    /// Sets the result of [`Engine::is_short_of_space`].
     pub fn set_short_of_space(&self, is_short: bool) {
         self.state.lock().is_short_of_space = is_short;
     }
@@ -122,7 +137,7 @@ impl MemoryEngine {
 
     /// Removes a row as damage to the commit log does. Only [`Engine::damage`] reports the loss.
     pub fn lose(&self, keyspace: Keyspace, key: &[u8]) {
-        let State { maps, lost, .. } = &mut *self.state.lock();
+        let MemoryState { maps, lost, .. } = &mut *self.state.lock();
         maps[keyspace as usize].remove(key);
         lost.insert((keyspace, Bytes::copy_from_slice(key)));
     }
@@ -148,10 +163,13 @@ impl MemoryEngine {
     pub fn crash(&self, loss: CrashLoss) -> Self {
         let mut state = self.state.lock();
         state.closed = true;
-        // Forget the callbacks instead of dropping them: a callback that reacts to its drop would answer for a dead
-        // process.
-        state.queue.drain(..).for_each(|pending| std::mem::forget(pending.done));
+
+        // A callback that reacts to being dropped would respond on behalf of a dead process, so none is dropped.
+        for pending in state.queue.drain(..) {
+            std::mem::forget(pending.done);
+        }
         drop(state);
+
         self.left_by(loss)
     }
 
@@ -160,11 +178,14 @@ impl MemoryEngine {
     pub fn left_by(&self, loss: CrashLoss) -> Self {
         let state = self.state.lock();
         let mut next = state.on_disk();
+
         if loss == CrashLoss::Power {
-            for (keyspace, key, before) in state.unsynced.iter().rev() {
-                restore(&mut next.maps[*keyspace as usize], key, before.clone());
+            for write in state.unsynced.iter().rev() {
+                let map = &mut next.maps[write.keyspace as usize];
+                set_or_remove(map, &write.key, write.previous_value.clone());
             }
         }
+
         Self { state: Mutex::new(next), ..Self::default() }
     }
 
@@ -174,29 +195,36 @@ impl MemoryEngine {
         Self { state: Mutex::new(self.state.lock().on_disk()), ..Self::default() }
     }
 
+    /// Applies a batch that has left the queue, or fails it. Returns the result for its `done` callback.
     fn finish(
         &self,
-        state: &mut State,
+        state: &mut MemoryState,
         generation: u64,
         batch: Batch,
         durability: Durability,
     ) -> Result<(), EngineError> {
+        // A batch that was built before a write failure may depend on the failed write (E6).
         if generation != self.generation() {
             return Err(state.last_failure.clone().unwrap_or_else(super::stale));
         }
+
         if let Some(error) = state.failures.pop_front() {
             self.generation.fetch_add(1, Ordering::SeqCst);
             state.last_failure = Some(error.clone());
             state.status.failing = true;
             return Err(error);
         }
+
         for write in batch {
             state.apply(write);
         }
+
+        // A sync also makes all earlier batches durable (E7).
         if durability == Durability::Fsync {
             state.unsynced.clear();
             state.status.fsyncs_total += 1;
         }
+
         state.status.failing = false;
         state.status.batches_total += 1;
         state.status.groups_total += 1;
@@ -205,24 +233,31 @@ impl MemoryEngine {
     }
 }
 
-impl State {
+impl MemoryState {
     /// Returns the state that another process would find.
     fn on_disk(&self) -> Self {
-        let status = EngineStatus { published: self.status.published, ..EngineStatus::default() };
-        let (maps, damaged, lost) = (self.maps.clone(), self.damaged.clone(), self.lost.clone());
-        Self { maps, damaged, lost, status, ..Self::default() }
+        Self {
+            maps: self.maps.clone(),
+            damaged: self.damaged.clone(),
+            lost: self.lost.clone(),
+            status: EngineStatus { published: self.status.published, ..EngineStatus::default() },
+            ..Self::default()
+        }
     }
 
     fn apply(&mut self, write: Write) {
-        let before = restore(&mut self.maps[write.keyspace as usize], &write.key, write.value);
-        self.damaged.remove(&(write.keyspace, write.key.clone()));
-        self.unsynced.push((write.keyspace, write.key, before));
+        let Write { keyspace, key, value } = write;
+        let previous_value = set_or_remove(&mut self.maps[keyspace as usize], &key, value);
+
+        self.damaged.remove(&(keyspace, key.clone()));
+        self.unsynced.push(UnsyncedWrite { keyspace, key, previous_value });
     }
 
     fn check_open(&self) -> Result<(), EngineError> {
         if self.closed { Err(EngineError::Closed) } else { Ok(()) }
     }
 
+    /// Fails if the engine is closed, or if the test makes all reads fail.
     fn check_disk(&self) -> Result<(), EngineError> {
         self.check_open()?;
         if self.refuses_reads { Err(EngineError::Read("injected".to_owned())) } else { Ok(()) }
@@ -236,14 +271,24 @@ impl State {
     }
 }
 
-fn restore(map: &mut BTreeMap<Bytes, Bytes>, key: &Bytes, value: Option<Bytes>) -> Option<Bytes> {
+/// Sets a row, or removes it if `value` is `None`. Returns its previous value.
+fn set_or_remove(map: &mut BTreeMap<Bytes, Bytes>, key: &Bytes, value: Option<Bytes>) -> Option<Bytes> {
     match value {
         Some(value) => map.insert(key.clone(), value),
         None => map.remove(key),
     }
 }
 
-/// A copy of the objects.
+/// Adapts a result for a read from memory. Such a read never touches the disk, so it cannot meet a disk error. It
+/// returns `None` instead, which tells the caller to read from the disk.
+fn unless_disk_refused<T>(result: Result<T, EngineError>) -> Option<Result<T, EngineError>> {
+    match result {
+        Err(EngineError::Read(_)) => None,
+        other => Some(other),
+    }
+}
+
+/// The result of [`Engine::pin_objects`]: a copy of all objects.
 struct Pinned(BTreeMap<Bytes, Bytes>);
 
 impl super::PinnedObjects for Pinned {
@@ -264,7 +309,7 @@ impl Engine for MemoryEngine {
     }
 
     fn get_from_memory(&self, keyspace: Keyspace, key: &[u8]) -> Option<Result<Option<Bytes>, EngineError>> {
-        Some(self.get(keyspace, key)).filter(|found| !matches!(found, Err(EngineError::Read(_))))
+        unless_disk_refused(self.get(keyspace, key))
     }
 
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
@@ -283,16 +328,22 @@ impl Engine for MemoryEngine {
     fn get_summary(&self, key: &[u8]) -> Result<Option<Scanned>, EngineError> {
         let Some(value) = self.get(Keyspace::Objects, key)? else { return Ok(None) };
 
-        // Simulations have hardly any large values. So half of all values count as large, and callers meet both results.
-        let summarize = self.summarize.lock().filter(|_| value.len() % 2 == 0);
-        match summarize.and_then(|summarize| summarize(&value, usize::MAX)) {
-            Some(summary) => Ok(Some(Scanned::Summary(summary.into()))),
-            None => Ok(Some(Scanned::Value(value))),
+        // Simulations have hardly any large values. So that callers meet both kinds of result, every value of even
+        // length counts as large.
+        let counts_as_large = value.len() % 2 == 0;
+        let summarize = *self.summarize.lock();
+
+        if counts_as_large
+            && let Some(summarize) = summarize
+            && let Some(summary) = summarize(&value, usize::MAX)
+        {
+            return Ok(Some(Scanned::Summary(summary.into())));
         }
+        Ok(Some(Scanned::Value(value)))
     }
 
     fn get_summary_from_memory(&self, key: &[u8]) -> Option<Result<Option<Scanned>, EngineError>> {
-        Some(self.get_summary(key)).filter(|found| !matches!(found, Err(EngineError::Read(_))))
+        unless_disk_refused(self.get_summary(key))
     }
 
     fn scan_bytes(
@@ -305,13 +356,19 @@ impl Engine for MemoryEngine {
     ) -> Result<Rows, EngineError> {
         let state = self.state.lock();
         state.check_disk()?;
+
         if limit == 0 || to.is_some_and(|to| to <= from) {
             return Ok(Rows::new());
         }
-        let bounds = (Bound::Included(from), to.map_or(Bound::Unbounded, Bound::Excluded));
-        let (mut page, mut bytes) = (Rows::new(), 0);
-        for (key, value) in state.maps[keyspace as usize].range::<[u8], _>(bounds) {
+
+        let start = Bound::Included(from);
+        let end = to.map_or(Bound::Unbounded, Bound::Excluded);
+        let mut page = Rows::new();
+        let mut bytes = 0;
+
+        for (key, value) in state.maps[keyspace as usize].range::<[u8], _>((start, end)) {
             state.check_readable(keyspace, key)?;
+
             bytes += value.len();
             page.push((key.clone(), value.clone()));
             if page.len() == limit || bytes >= bytes_max {
@@ -333,38 +390,40 @@ impl Engine for MemoryEngine {
         done: BatchCallback,
     ) -> Result<(), EngineError> {
         super::check_batch(&batch)?;
-        let held = {
-            let mut state = self.state.lock();
-            state.check_open()?;
-            if generation != self.generation() {
-                return Err(super::stale());
-            }
-            if state.queue.len() >= QUEUE_LEN_MAX {
-                return Err(EngineError::Busy);
-            }
-            state.queue.push_back(WaitingBatch { generation, batch, durability, done });
-            state.held
-        };
-        while !held && self.step() {}
+
+        let mut state = self.state.lock();
+        state.check_open()?;
+        if generation != self.generation() {
+            return Err(super::stale());
+        }
+        if state.queue.len() >= QUEUE_LEN_MAX {
+            return Err(EngineError::Busy);
+        }
+
+        state.queue.push_back(WaitingBatch { generation, batch, durability, done });
+        let is_held = state.is_held;
+        drop(state);
+
+        if !is_held {
+            while self.step() {}
+        }
         Ok(())
     }
 
     fn damage(&self) -> Vec<Damage> {
-        let row = |(keyspace, key): &(Keyspace, Bytes)| Damage::of_row(*keyspace, key.clone());
         let state = self.state.lock();
-        state.damaged.iter().chain(&state.lost).map(row).collect()
+        let rows = state.damaged.iter().chain(&state.lost);
+        rows.map(|(keyspace, key)| Damage::of_row(*keyspace, key.clone())).collect()
     }
 
     fn give_up(&self, damage: &Damage) {
-        let State { damaged, lost, maps, .. } = &mut *self.state.lock();
+        let MemoryState { damaged, lost, maps, .. } = &mut *self.state.lock();
         lost.retain(|(keyspace, key)| !damage.covers(*keyspace, key));
-        damaged.retain(|(keyspace, key)| {
-            let is_given_up = damage.covers(*keyspace, key);
-            if is_given_up {
-                maps[*keyspace as usize].remove(key);
-            }
-            !is_given_up
-        });
+
+        let given_up = damaged.extract_if(.., |(keyspace, key)| damage.covers(*keyspace, key));
+        for (keyspace, key) in given_up {
+            maps[keyspace as usize].remove(&key);
+        }
     }
 
     /// Always fails: there are no files to link.
@@ -375,6 +434,7 @@ impl Engine for MemoryEngine {
     fn status(&self) -> EngineStatus {
         let state = self.state.lock();
         let memtable_bytes: usize = state.maps.iter().flatten().map(|(key, value)| key.len() + value.len()).sum();
+
         EngineStatus {
             memtable_bytes: memtable_bytes as u64,
             queue_len: state.queue.len(),
@@ -393,6 +453,7 @@ impl Engine for MemoryEngine {
 
     fn close(&self) -> Result<(), EngineError> {
         self.release();
+
         let mut state = self.state.lock();
         state.check_open()?;
         state.closed = true;

@@ -1,4 +1,7 @@
-//! What an operator can configure in the engine.
+//! The settings of the disk engine, their defaults and their allowed ranges.
+//!
+//! They are the `storage` section of the node's configuration. When the engine is opened, it checks them and lowers
+//! the sizes that are too large for its file system.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +10,7 @@ use super::EngineError;
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
-/// A file system has room for at least this many full tables or memtables.
+/// Sizes are lowered until the file system has room for at least this many full tables or memtables.
 const TABLES_PER_VOLUME: u64 = 256;
 
 /// Options of the disk engine. Sizes are in bytes, times in milliseconds. The defaults suit a node with 1 GiB of
@@ -68,33 +71,36 @@ impl EngineOptions {
     /// # Errors
     /// [`EngineError::Unopenable`] names the first option that is out of range and the allowed range.
     pub fn validate(&self) -> Result<(), EngineError> {
-        between("cache_bytes", self.cache_bytes, MIB, 1024 * GIB)?;
-        between("memtable_bytes", self.memtable_bytes, 4 * KIB, 4 * GIB)?;
-        between("table_bytes", self.table_bytes, 16 * KIB, 4 * GIB)?;
-        between("log_segment_bytes", self.log_segment_bytes, 16 * KIB, GIB)?;
-        between("log_bytes_max", self.log_bytes_max, 4 * self.log_segment_bytes, 1024 * GIB)?;
-        between("sync_interval_ms", self.sync_interval_ms, 1, 60_000)?;
-        between("queue_len", self.queue_len as u64, 1, 65_536)?;
-        between("queue_bytes", self.queue_bytes, 64 * KIB, 4 * GIB)?;
-        between("stall_limit_ms", self.stall_limit_ms, 100, 600_000)?;
-        between("reclaim_after_ms", self.reclaim_after_ms, 0, 3_600_000)
+        check_range("cache_bytes", self.cache_bytes, MIB, 1024 * GIB)?;
+        check_range("memtable_bytes", self.memtable_bytes, 4 * KIB, 4 * GIB)?;
+        check_range("table_bytes", self.table_bytes, 16 * KIB, 4 * GIB)?;
+        check_range("log_segment_bytes", self.log_segment_bytes, 16 * KIB, GIB)?;
+        check_range("log_bytes_max", self.log_bytes_max, 4 * self.log_segment_bytes, 1024 * GIB)?;
+        check_range("sync_interval_ms", self.sync_interval_ms, 1, 60_000)?;
+        check_range("queue_len", self.queue_len as u64, 1, 65_536)?;
+        check_range("queue_bytes", self.queue_bytes, 64 * KIB, 4 * GIB)?;
+        check_range("stall_limit_ms", self.stall_limit_ms, 100, 600_000)?;
+        check_range("reclaim_after_ms", self.reclaim_after_ms, 0, 3_600_000)
     }
 
-    /// Lowers the sizes of memtables, tables and the log for a small file system. A flush and a step of a merge then fit
-    /// into a quarter of the default reserve. The defaults fit from 16 GiB on.
+    /// Lowers the sizes of memtables, tables and the log for a file system of `volume_bytes`.
+    ///
+    /// A flush and one step of a merge then fit into a quarter of the space that a node keeps free by default (the
+    /// reserve). On a file system of 16 GiB or more, the default sizes are unchanged.
     pub(super) fn fitted_to(&self, volume_bytes: u64) -> Self {
-        let unit = (volume_bytes / TABLES_PER_VOLUME).max(MIB);
+        let table_bytes_max = (volume_bytes / TABLES_PER_VOLUME).max(MIB);
+
         Self {
-            memtable_bytes: self.memtable_bytes.min(unit),
-            table_bytes: self.table_bytes.min(unit),
-            log_segment_bytes: self.log_segment_bytes.min(unit / 4),
-            log_bytes_max: self.log_bytes_max.min(3 * unit),
+            memtable_bytes: self.memtable_bytes.min(table_bytes_max),
+            table_bytes: self.table_bytes.min(table_bytes_max),
+            log_segment_bytes: self.log_segment_bytes.min(table_bytes_max / 4),
+            log_bytes_max: self.log_bytes_max.min(3 * table_bytes_max),
             ..self.clone()
         }
     }
 }
 
-fn between(name: &str, value: u64, low: u64, high: u64) -> Result<(), EngineError> {
+fn check_range(name: &str, value: u64, low: u64, high: u64) -> Result<(), EngineError> {
     if (low..=high).contains(&value) {
         return Ok(());
     }

@@ -1,24 +1,29 @@
-//! The arguments and results of reads.
+//! The arguments and results of the read methods of [`Engine`](crate::Engine).
+//!
+//! Several of them concern *summaries*. The disk engine keeps a large value apart from its key, and stores a short
+//! summary of the value with the key. A read that accepts summaries saves the disk access for the value. The engine
+//! does not interpret values or summaries, so the caller supplies the functions that do.
 
 use bytes::Bytes;
 
 /// Keys and values of one page of a scan, in byte order of the keys.
 pub type Rows = Vec<(Bytes, Bytes)>;
 
-/// What a read that accepts summaries has found of a row.
+/// The result of a read that accepts a summary in place of the value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scanned {
-    /// The value.
+    /// The whole value.
     Value(Bytes),
     /// What [`Summarize`] returned for the value.
     Summary(Bytes),
 }
 
-/// Returns a summary of a large value, which is stored with its key. The second argument is the maximum size of the summary.
-/// `None` if the value has to be read.
+/// Returns a summary of a large value, which is stored with its key. The second argument is the maximum size of the
+/// summary in bytes. If this returns `None`, the value has no summary, and every read loads the value itself.
 pub type Summarize = fn(&Bytes, usize) -> Option<Vec<u8>>;
 
-/// Tells [`Engine::prefetch`](crate::Engine::prefetch) whether the caller will read the large value that has this summary.
+/// Tells [`Engine::prefetch`](crate::Engine::prefetch) whether the caller will read the large value that has this
+/// summary.
 pub type NeedsValue = fn(&Bytes) -> bool;
 
 /// Returns the length of a large value, if its summary states it.
@@ -58,7 +63,7 @@ impl Order {
 pub struct ScanPart {
     /// The rows, in the order of the scan.
     pub rows: Rows,
-    /// The last key that was examined, if their limit ended the scan.
+    /// The last key that was examined, if the scan ended because it had reached `examined_max`.
     pub stopped_at: Option<Bytes>,
     /// The number of rows examined, removed ones included.
     pub examined: usize,
