@@ -1,15 +1,25 @@
-//! The engine on disk: a commit log, memtables, and tables in levels.
+//! The engine on disk: an LSM tree with a commit log, memtables, and tables in levels.
 //!
-//! Life of a batch: [`DiskEngine::submit`](Engine::submit) queues it. The `writer` collects a group, and the `log`
-//! writes the group as one `record` and syncs it. The writer then inserts the batches into the `memtable`s, publishes
-//! them and calls `done`. The flush thread writes full memtables as `table`s, and the compaction threads merge tables
-//! (`background`). A new `manifest` names the tables (`catalogue`), and the log segments that are no longer needed are
-//! removed. Large `values` get tables of their own, which merges do not copy. `recovery` reads the log back. Long runs of
-//! `copies` bypass the log. Design: `docs/decisions/0028-a-table-layer-of-our-own.md`. File formats: `docs/internals/formats.md`.
+//! This file opens and closes the engine, and implements [`Engine`] by calling its submodules. The state that all
+//! threads share is in `core`. The design is in `docs/decisions/0028-a-table-layer-of-our-own.md`, and the file formats
+//! are in `docs/internals/formats.md`.
 //!
-//! These rules protect acknowledged data when any file call fails:
-//! - A file is created under a unique name, and written once under it. Only the file of a log segment gets a second life,
-//!   with another name and salt (`spares`).
+//! # Life of a batch
+//! 1. [`DiskEngine::submit`](Engine::submit) claims disk space for the batch (`space`) and queues it.
+//! 2. The `writer` thread takes a *group* of batches from the queue. The `log` appends the group as one `record` to its
+//!    current file, a `segment`, and syncs it. Only long runs of `copies` from other nodes bypass the log.
+//! 3. The writer inserts the batches into the `memtable`s, makes them visible to readers, and calls `done`.
+//! 4. The flush thread writes full memtables as `table`s (`background`). Large `values` get tables of their own.
+//! 5. The `catalogue` writes a new `manifest`, the file that lists all tables. Log segments whose batches are all in
+//!    tables are then removed.
+//! 6. The compaction threads merge tables (`background`). They do not copy the large values.
+//!
+//! At the next start, `recovery` reads the batches that are not in tables back from the log.
+//!
+//! # When a file call fails
+//! These rules protect acknowledged data:
+//! - A file is created under a unique name, and written once under that name. Only the file of a log segment is reused,
+//!   with another name and another seed for its checksums (`spares`).
 //! - A file is removed only after the manifest that named it is durably gone.
 //! - A failure is reported only after everything that the failed write may have left on disk is durably gone. If that
 //!   is impossible, the process ends, and the next start reads what is on disk.
@@ -55,7 +65,7 @@ use std::sync::atomic::Ordering;
 use std::thread::{self, JoinHandle};
 
 use bytes::Bytes;
-use crossbeam_channel::{Receiver, Sender, bounded};
+use crossbeam_channel::{Sender, bounded};
 use parking_lot::Mutex;
 
 use self::background::Erasure;
@@ -66,7 +76,7 @@ use self::log::Log;
 use self::row::{IoMode, ReadError};
 use self::scrub::Scrub;
 use self::space::{Claim, Purpose};
-use self::writer::{Command, QueuedBatch, Writer};
+use self::writer::{Command, QueuedBatch};
 use super::{
     Batch, BatchCallback, Damage, Durability, Engine, EngineError, EngineOptions, EngineStatus, ErasureError,
     FlushObserver, KEY_BYTES_MAX, Keyspace, NeedsValue, Order, PinnedObjects, Replay, Rows, SCAN_BYTES_MAX, ScanPart,
@@ -76,9 +86,12 @@ use super::{
 /// The engine on disk. The caller must ensure that a directory is opened only once at a time.
 pub struct DiskEngine {
     core: Arc<Core>,
+    /// The queue of the writer thread.
     queue: Sender<Command>,
     scrub: Mutex<Scrub>,
+    /// The erasure in progress, between two calls of [`Engine::erase`].
     erasure: Mutex<Option<Erasure>>,
+    /// Kept until [`Engine::take_replay`] is called.
     replay: Mutex<Option<Replay>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -97,30 +110,43 @@ impl DiskEngine {
     /// [`EngineError::Unopenable`]: an option is out of range, or the disk returned an error. [`EngineError::Damaged`]:
     /// no manifest is intact, so it is unknown which tables exist.
     pub fn open(dir: &Path, options: &EngineOptions) -> Result<Self, EngineError> {
-        Self::open_with_summaries(dir, options, |_, _| None).inspect(|engine| drop(engine.take_replay()))
+        let engine = Self::open_with_summaries(dir, options, |_, _| None)?;
+
+        // The replay would keep the current table files on disk.
+        drop(engine.take_replay());
+        Ok(engine)
     }
 
-    /// Like [`open`](Self::open). A value that is [kept apart](Engine::keep_values_apart) leaves its summary with its key.
-    /// The caller must [take the replay](Engine::take_replay).
+    /// Like [`open`](Self::open), with a function that summarises each value that is
+    /// [kept apart](Engine::keep_values_apart) from its key. The caller must [take the replay](Engine::take_replay).
     pub fn open_with_summaries(dir: &Path, options: &EngineOptions, summarize: Summarize) -> Result<Self, EngineError> {
         options.validate()?;
         std::fs::create_dir_all(dir).map_err(|error| unopenable(dir, &error))?;
-        let options = &options.fitted_to(space::of(dir).map_or(u64::MAX, |(_, total)| total));
+
+        let volume_bytes = space::of_file_system(dir).map_or(u64::MAX, |space| space.total_bytes);
+        let options = options.fitted_to(volume_bytes);
+
         check_format(dir)?;
         let (catalogue, flushed) = Catalogue::open(dir, options.cache_bytes)?;
-        let replayed = Arc::clone(catalogue.now().active());
-        let insert = |sequence, write| replayed.insert(sequence, write, &[]);
+
+        // The tables have the batches up to `flushed`. The later ones go from the log back into the memtables.
+        let memtables = Arc::clone(catalogue.now().active());
+        let insert = |sequence, write| memtables.insert(sequence, write, &[]);
         let recovered = recovery::recover(&log_dir(dir), flushed, insert)?;
         if recovered.is_damaged {
             catalogue.shared.damages.note_log();
         }
-        let (published, replay) = (recovered.end.last, replay::of(&catalogue.now(), flushed));
-        let (wake_syncer, woken) = bounded(1);
+
+        let published = recovered.end.last;
+        let replay = replay::of(&catalogue.now(), flushed);
+        let (wake_syncer, syncer_wakeups) = bounded(1);
         let log = Log::new(dir, options.log_segment_bytes, recovered.end, wake_syncer);
-        let core = Arc::new(Core::new(options.clone(), catalogue, log.shared(), published, summarize));
+
+        let core = Arc::new(Core::new(options, catalogue, log.shared(), published, summarize));
         core.measure_space();
         core.space.check_overdraft();
-        Self::start(core, log, woken, replay).map_err(|error| unopenable(dir, &error))
+
+        Self::start(core, log, syncer_wakeups, replay).map_err(|error| unopenable(dir, &error))
     }
 
     /// Creates an empty engine whose batches have the numbers after `sequence`. `dir` must not exist.
@@ -129,48 +155,24 @@ impl DiskEngine {
         Self::open(dir, options)
     }
 
-    fn start(core: Arc<Core>, log: Log, woken: Receiver<()>, replay: Replay) -> std::io::Result<Self> {
-        let (queue, commands) = bounded(core.options.queue_len);
-        let writer = Writer::new(Arc::clone(&core), log, commands);
-        let (scrub, replay, threads) = (Mutex::default(), Mutex::new(Some(replay)), Mutex::default());
-        let erasure = Mutex::default();
-        let engine = Self { core: Arc::clone(&core), queue: queue.clone(), scrub, erasure, replay, threads };
-        let last = StopBackgroundOnDrop(Arc::clone(&core));
-        engine.spawn("engine-writer", move || {
-            let _last = last;
-            writer.run();
-        })?;
-        let shared = Arc::clone(&core);
-        engine.spawn("engine-flush", move || background::flush_loop(&shared))?;
-        let shared = Arc::clone(&core);
-        engine.spawn("engine-compact", move || background::merge_loop(&shared, &[Keyspace::Objects]))?;
-        let (shared, others) = (Arc::clone(&core), [Keyspace::Names, Keyspace::Hints, Keyspace::Meta]);
-        engine.spawn("engine-compact", move || background::merge_loop(&shared, &others))?;
-        engine.spawn("engine-log", move || log::syncer::run(&core, &woken, &queue))?;
-        engine.core.signal.request();
-        Ok(engine)
-    }
-
-    fn spawn(&self, name: &str, run: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
-        self.threads.lock().push(thread::Builder::new().name(name.to_owned()).spawn(run)?);
-        Ok(())
-    }
-
     fn check_open(&self) -> Result<(), EngineError> {
         if self.core.closed.load(Ordering::SeqCst) { Err(EngineError::Closed) } else { Ok(()) }
     }
 }
 
-/// Refuses a directory of format 1. Only this format has a file `FORMAT`.
+/// Refuses a directory in the old engine format 1, which is the only format with a file named `FORMAT`.
 fn check_format(dir: &Path) -> Result<(), EngineError> {
     let file = dir.join("FORMAT");
     if file.exists() {
-        return Err(unopenable(
-            &file,
-            &"the engine uses format 1 and must be migrated first, which a node does when it starts",
-        ));
+        let reason = "the engine uses format 1 and must be migrated first, which a node does when it starts";
+        return Err(unopenable(&file, &reason));
     }
     Ok(())
+}
+
+/// False if no row can have this key, because `submit` refuses its length.
+fn is_possible_key(key: &[u8]) -> bool {
+    !key.is_empty() && key.len() <= KEY_BYTES_MAX
 }
 
 impl Engine for DiskEngine {
@@ -178,9 +180,10 @@ impl Engine for DiskEngine {
         if let Err(closed) = self.check_open() {
             return Some(Err(closed));
         }
-        if key.is_empty() || key.len() > KEY_BYTES_MAX {
+        if !is_possible_key(key) {
             return Some(Ok(None));
         }
+
         match self.core.get(keyspace, key, IoMode::NonBlocking) {
             Err(ReadError::NeedsDisk) => None,
             found => Some(found.map_err(EngineError::from)),
@@ -199,7 +202,7 @@ impl Engine for DiskEngine {
 
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.check_open()?;
-        if key.is_empty() || key.len() > KEY_BYTES_MAX {
+        if !is_possible_key(key) {
             return Ok(None);
         }
         Ok(self.core.get(keyspace, key, IoMode::Blocking)?)
@@ -236,7 +239,8 @@ impl Engine for DiskEngine {
     ) -> Result<Rows, EngineError> {
         self.check_open()?;
         let limits = ScanLimits { rows: limit, bytes: bytes_max, examined: usize::MAX };
-        Ok(self.core.scan(keyspace, from, to, Order::Ascending, limits)?.rows)
+        let part = self.core.scan(keyspace, from, to, Order::Ascending, limits)?;
+        Ok(part.rows)
     }
 
     fn scan_part(
@@ -260,7 +264,8 @@ impl Engine for DiskEngine {
         limit: usize,
     ) -> Result<Vec<(Bytes, Scanned)>, EngineError> {
         self.check_open()?;
-        self.core.scan_summaries(from, to, ScanLimits { rows: limit, bytes: SCAN_BYTES_MAX, examined: usize::MAX })
+        let limits = ScanLimits { rows: limit, bytes: SCAN_BYTES_MAX, examined: usize::MAX };
+        self.core.scan_summaries(from, to, limits)
     }
 
     fn pin_objects(&self) -> Result<Box<dyn PinnedObjects>, EngineError> {
@@ -329,10 +334,13 @@ impl Engine for DiskEngine {
     }
 
     fn submit_copy(&self, generation: u64, batch: Batch, done: BatchCallback) -> Result<(), EngineError> {
-        let (bytes, durability) = (super::check_batch(&batch)?, Durability::Interval);
-        // An empty batch leaves no trace in a table, so only the log can account for its number.
-        let is_copy = !batch.is_empty();
+        let bytes = super::check_batch(&batch)?;
         let claim = Claim::new(&batch, bytes, Purpose::Values);
+
+        // A copy may bypass the log. An empty batch must not: it leaves no trace in a table, so only the log can
+        // account for its sequence number.
+        let is_copy = !batch.is_empty();
+        let durability = Durability::Interval;
         self.enqueue(QueuedBatch { batch, generation, durability, is_copy, bytes, claim, done })
     }
 
@@ -352,15 +360,22 @@ impl Engine for DiskEngine {
     }
 
     fn erase(&self, bytes_max: u64) -> Result<u64, ErasureError> {
-        let mut current = self.erasure.lock();
+        let mut in_progress = self.erasure.lock();
         self.check_open()?;
-        let mut erasure = match current.take() {
+
+        let mut erasure = match in_progress.take() {
             Some(erasure) => erasure,
-            None => Erasure::new(&self.core, self.ask_writer(Command::CutLog)?)?,
+            None => {
+                let log_cut = self.ask_writer(Command::CutLog)?;
+                Erasure::new(&self.core, log_cut)?
+            }
         };
 
+        // An erasure that has finished or failed is not put back, so the next call begins a new one.
         let left_bytes = erasure.step(&self.core, bytes_max)?;
-        *current = (left_bytes > 0).then_some(erasure);
+        if left_bytes > 0 {
+            *in_progress = Some(erasure);
+        }
         Ok(left_bytes)
     }
 
@@ -369,29 +384,31 @@ impl Engine for DiskEngine {
     }
 
     fn status(&self) -> EngineStatus {
-        let (counters, contents, trouble) = (&self.core.counters, self.core.catalogue.now(), self.core.trouble());
-        let of = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
-        let syncs = self.core.log.syncs.read();
+        let core = &self.core;
+        let contents = core.catalogue.now();
+        let trouble = core.trouble();
+        let syncs = core.log.syncs.read();
+
         EngineStatus {
-            batches_total: of(&counters.batches),
-            groups_total: of(&counters.groups),
-            log_bytes_total: of(&self.core.log.bytes_total),
+            batches_total: core.counters.batches.load(Ordering::Relaxed),
+            groups_total: core.counters.groups.load(Ordering::Relaxed),
+            log_bytes_total: core.log.bytes_total.load(Ordering::Relaxed),
             fsyncs_total: syncs.calls,
             fsync_time_total: syncs.total,
-            log_wait: syncs.pending.max(self.core.log.writes.read().pending),
-            read_wait: self.core.catalogue.shared.reads.oldest_age(),
-            flushes_total: of(&counters.flushes),
-            compactions_total: of(&counters.compactions),
-            stall_ms_total: of(&counters.stall_us) / 1_000,
+            log_wait: syncs.pending.max(core.log.writes.read().pending),
+            read_wait: core.catalogue.shared.reads.oldest_age(),
+            flushes_total: core.counters.flushes.load(Ordering::Relaxed),
+            compactions_total: core.counters.compactions.load(Ordering::Relaxed),
+            stall_ms_total: core.counters.stall_us.load(Ordering::Relaxed) / 1_000,
             memtable_bytes: contents.memtable_bytes(),
-            log_bytes: self.core.log.bytes(),
+            log_bytes: core.log.bytes(),
             table_bytes: contents.table_bytes(),
             queue_len: self.queue.len(),
-            failing: self.core.failing.load(Ordering::Relaxed) || trouble.is_some(),
-            last_write_failed: self.core.failing.load(Ordering::Relaxed),
+            failing: core.failing.load(Ordering::Relaxed) || trouble.is_some(),
+            last_write_failed: core.failing.load(Ordering::Relaxed),
             trouble,
-            published: of(&self.core.published),
-            flushed: of(&self.core.catalogue.released),
+            published: core.published.load(Ordering::Relaxed),
+            flushed: core.catalogue.released.load(Ordering::Relaxed),
         }
     }
 
@@ -409,45 +426,46 @@ impl Engine for DiskEngine {
     }
 
     fn close(&self) -> Result<(), EngineError> {
-        if self.core.closed.swap(true, Ordering::SeqCst) {
+        let was_closed = self.core.closed.swap(true, Ordering::SeqCst);
+        if was_closed {
             return Err(EngineError::Closed);
         }
-        // No command may enter the queue after `Close`, because it would never be answered.
+
+        // Some callers may have found the engine open, and are about to queue a command. A command behind `Close` would
+        // never get a response, so wait for them.
         while self.core.entering.load(Ordering::SeqCst) > 0 {
             thread::yield_now();
         }
+
+        // If a `done` callback drops the last reference to the engine, this runs on the writer's thread, which cannot
+        // wait for itself. The writer then ends when its queue is empty.
         let threads = std::mem::take(&mut *self.threads.lock());
-        if threads.iter().any(|handle| handle.thread().id() == thread::current().id()) {
-            // The last handle was dropped in a `done` callback, on the writer's own thread. That thread ends when the
-            // queue is empty.
+        let is_on_engine_thread = threads.iter().any(|handle| handle.thread().id() == thread::current().id());
+        if is_on_engine_thread {
             return Ok(());
         }
+
         let _ = self.queue.send(Command::Close);
         for handle in threads {
             if handle.join().is_err() {
                 return Err(EngineError::Write("an engine thread panicked".to_owned()));
             }
         }
-        // An erasure writes tables on its caller's thread.
+
+        // An erasure writes tables on its caller's thread. Taking the lock waits for its current step.
         drop(self.erasure.lock());
+
         self.core.log.give_up_unused();
         if let Err(error) = self.core.catalogue.note_given_up() {
             tracing::warn!(%error, "the manifest cannot be written; the next start reports damage that was given up");
         }
-        if self.core.log.written() < self.published() {
+
+        // The log counts copies that bypassed it as written only once they are in tables.
+        let has_lost_copies = self.core.log.written() < self.published();
+        if has_lost_copies {
             return Err(EngineError::Write("the last copied rows could not be written to tables".to_owned()));
         }
         Ok(())
-    }
-}
-
-/// Stops the background threads after the writer has ended. The batches that are still queued when the engine closes
-/// may have to wait for a flush.
-struct StopBackgroundOnDrop(Arc<Core>);
-
-impl Drop for StopBackgroundOnDrop {
-    fn drop(&mut self) {
-        self.0.signal.stop();
     }
 }
 

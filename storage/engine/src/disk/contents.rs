@@ -1,5 +1,10 @@
-//! The memtables and tables of the engine at one moment. Readers take one [`Contents`] and need no lock. A change
-//! creates a new one. An older one stays valid, because it keeps its memtables and tables alive.
+//! The memtables and tables of the engine at one moment, and the lookups and scans across them.
+//!
+//! A reader takes the current [`Contents`] from the catalogue, without a lock. A flush or a merge does not change it,
+//! but installs a new one. The old one stays valid for its readers, because it keeps its memtables and tables alive.
+//!
+//! A key may have rows in several places, and the newest row counts. So a lookup searches the memtables from the newest
+//! to the oldest, and then the tables.
 
 mod prefetch;
 
@@ -17,18 +22,21 @@ use super::values::Values;
 use crate::{Keyspace, NeedsValue, Order, SizeInSummary};
 pub(super) use prefetch::{PrefetchedValues, prefetch, prefetch_rows};
 
-/// Only the active memtables change.
+/// Everything that holds rows. Only the active memtables change; the rest is immutable.
 #[derive(Clone)]
 pub(super) struct Contents {
-    /// Newest first. The first set is active and takes new rows. The others wait for the flush.
+    /// Sets of one memtable per keyspace, newest first. The first set is *active* and takes new rows. The others wait
+    /// for the flush.
     pub(super) memtables: SmallVec<Arc<Memtables>, 2>,
+    /// The tables of each keyspace.
     pub(super) tables: [Arc<Levels>; 4],
+    /// The *value tables*, which hold large values. For such a value, the row in `tables` has only a reference.
     pub(super) values: Arc<Values>,
 }
 
 /// Where the newest row of a key was found.
 pub(super) enum RowLookup {
-    /// The row is in a memtable. It may not be published yet.
+    /// The row is in a memtable. Its batch may not be published yet, in which case readers must not see it.
     InMemtable(RowVersion),
     /// No memtable has the key. `None`: the tables have no value for it either.
     InTables(Option<Bytes>),
@@ -62,7 +70,7 @@ impl Contents {
         self.memtables.iter().find_map(|memtables| memtables.of(keyspace).get(key))
     }
 
-    /// See [`crate::Engine::prefetch`].
+    /// Loads the rows of these objects into the page cache, unless they are in a memtable.
     pub(super) fn prefetch(&self, keys: &[Bytes], needs_value: NeedsValue) {
         let is_in_tables = |key: &&[u8]| self.get_from_memtables(Keyspace::Objects, key).is_none();
         let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).filter(is_in_tables).collect();
@@ -70,30 +78,40 @@ impl Contents {
         prefetch(&self.tables[Keyspace::Objects as usize], &self.values, &keys, needs_value);
     }
 
-    /// Returns the value that a key had at `snapshot`, which must have been taken together with this `Contents`.
+    /// Returns the value that a key had at the sequence number `snapshot`, which must have been taken together with
+    /// this `Contents`.
     pub(super) fn get_at(&self, keyspace: Keyspace, key: &[u8], snapshot: u64) -> Result<Option<Bytes>, ReadError> {
-        match self.memtables.iter().find_map(|memtables| memtables.of(keyspace).get_at(key, snapshot)) {
-            Some(version) => Ok(version.value),
-            None => self.get_from_tables(keyspace, key, IoMode::Blocking),
+        for memtables in &self.memtables {
+            if let Some(version) = memtables.of(keyspace).get_at(key, snapshot) {
+                return Ok(version.value);
+            }
         }
+        self.get_from_tables(keyspace, key, IoMode::Blocking)
     }
 
     fn get_from_tables(&self, keyspace: Keyspace, key: &[u8], mode: IoMode) -> Result<Option<Bytes>, ReadError> {
-        let row = self.tables[keyspace as usize].get(key, mode)?;
-        Ok(row.map(|row| self.values.read(row, mode)).transpose()?.flatten())
+        match self.tables[keyspace as usize].get(key, mode)? {
+            Some(row) => self.values.read(row, mode),
+            None => Ok(None),
+        }
     }
 
-    /// See [`crate::Engine::size`].
+    /// Returns the approximate length of an object's value, or 0 if it has none. Returns `None` if a read fails.
     pub(super) fn size(&self, key: &[u8], size_in: SizeInSummary, mode: IoMode) -> Option<usize> {
         if let Some(version) = self.get_from_memtables(Keyspace::Objects, key) {
             return Some(version.value.map_or(0, |value| value.len()));
         }
-        let row = self.tables[Keyspace::Objects as usize].get(key, mode).ok()?;
-        row.map_or(Some(0), |row| self.values.size(&row, size_in, mode))
+
+        match self.tables[Keyspace::Objects as usize].get(key, mode) {
+            Ok(Some(row)) => self.values.size(&row, size_in, mode),
+            Ok(None) => Some(0),
+            Err(_) => None,
+        }
     }
 
-    /// Returns the rows with `from <= key < to` in order, as they were at `snapshot`, removed ones included. Large
-    /// values are references. This `Contents` must have been taken together with the snapshot number. Waits for the disk.
+    /// Returns the rows with `from <= key < to` in order, as they were at `snapshot`, which must have been taken
+    /// together with this `Contents`. Removed rows are included, and large values are returned as references. Waits for
+    /// the disk.
     pub(super) fn scan<'a>(
         &'a self,
         keyspace: Keyspace,
@@ -102,9 +120,11 @@ impl Contents {
         order: Order,
         snapshot: u64,
     ) -> impl Iterator<Item = Result<Row, ReadError>> + 'a {
-        let memtables =
-            self.memtables.iter().map(move |memtables| memtables.of(keyspace).source_in(order, from, to, snapshot));
-        MergeIterator::in_order(order, memtables.chain(self.tables[keyspace as usize].sources(from, to, order)))
+        let memtables = self.memtables.iter().map(move |set| set.of(keyspace));
+        let memtable_sources = memtables.map(move |memtable| memtable.source_in(order, from, to, snapshot));
+        let table_sources = self.tables[keyspace as usize].sources(from, to, order);
+
+        MergeIterator::in_order(order, memtable_sources.chain(table_sources))
     }
 
     pub(super) fn memtable_bytes(&self) -> u64 {
@@ -117,6 +137,8 @@ impl Contents {
 
     /// Returns the tables of all levels, and the value tables.
     pub(super) fn all_tables(&self) -> impl Iterator<Item = &Arc<Table>> {
-        self.tables.iter().flat_map(|levels| levels.tables()).chain(self.values.tables.iter().map(|it| &it.table))
+        let in_levels = self.tables.iter().flat_map(|levels| levels.tables());
+        let value_tables = self.values.tables.iter().map(|value_table| &value_table.table);
+        in_levels.chain(value_tables)
     }
 }

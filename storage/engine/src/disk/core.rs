@@ -1,4 +1,14 @@
-//! State shared by the writer, the background threads and readers.
+//! [`Core`], the state that the writer thread, the background threads and readers share.
+//!
+//! This file also has the reads of single keys, the rules that slow the writer down when flushes or merges fall behind,
+//! and snapshots. Scans are in [`scan`].
+//!
+//! Each batch has a sequence number. The writer first inserts a batch into the memtables, and then *publishes* it by
+//! raising [`Core::published`] to that number. Readers return only published rows, so they never see part of a batch
+//! (E3).
+
+mod scan;
+mod threads;
 
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,69 +18,83 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+pub(super) use self::scan::ScanLimits;
 use super::background::Erasing;
 use super::catalogue::Catalogue;
-use super::contents::{Contents, PrefetchedValues, RowLookup};
-use super::gaps::{Gap, GapFinder, Gaps};
+use super::contents::{Contents, RowLookup};
+use super::gaps::Gaps;
 use super::log::LogShared;
 use super::memtable::Snapshots;
 use super::row::{IoMode, ReadError};
 use super::signal::{BackgroundWork, Signal};
 use super::space::{Room, Space};
-use crate::{EngineError, EngineOptions, FlushObserver, Keyspace, Order, PinnedObjects, ScanPart, Scanned, Summarize};
+use crate::{EngineError, EngineOptions, FlushObserver, Keyspace, PinnedObjects, Scanned, Summarize};
 
-/// Number of spins before a waiting reader yields its core to the writer.
-const SPINS: u32 = 64;
-/// Maximum number of memtable sets that wait for the flush.
+/// How often a reader spins while it waits for a batch to be published, before it yields its CPU to the writer.
+const SPINS_BEFORE_YIELD: u32 = 64;
+/// Maximum number of memtable sets that wait for the flush. A set has one memtable for each keyspace.
 pub(super) const WAITING_MAX: usize = 4;
-/// Writes slow down when level 0 of a keyspace has more tables than this.
-const FRESH_SLOW: usize = 14;
-/// Pause before each group when level 0 has one table more than `FRESH_SLOW`.
-const PAUSE: Duration = Duration::from_micros(250);
+/// Writes slow down when level 0 of a keyspace, where flushes put their tables, has more tables than this.
+const LEVEL_0_TABLES_SLOW: usize = 14;
+/// The writer's pause before each group of batches when level 0 has one table more than [`LEVEL_0_TABLES_SLOW`].
+const SHORTEST_PAUSE: Duration = Duration::from_micros(250);
 /// Writes wait for compaction when level 0 has this many tables. A read may have to search each of them.
-const FRESH_MAX: usize = 28;
+const LEVEL_0_TABLES_MAX: usize = 28;
 
+/// Totals since the start, for [`EngineStatus`](crate::EngineStatus).
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     pub(super) batches: AtomicU64,
+    /// Groups of batches that were committed together.
     pub(super) groups: AtomicU64,
     pub(super) flushes: AtomicU64,
     pub(super) compactions: AtomicU64,
+    /// The time for which the writer has paused or waited for flushes and compactions.
     pub(super) stall_us: AtomicU64,
 }
 
+/// The state of an open engine that more than one thread uses.
 pub(super) struct Core {
     pub(super) options: EngineOptions,
+    /// The current memtables and tables.
     pub(super) catalogue: Catalogue,
     pub(super) log: Arc<LogShared>,
+    /// Wakes the background threads, and lets the writer wait for them.
     pub(super) signal: Signal,
     pub(super) counters: Counters,
-    /// Number of the last batch that readers may see. Only the writer advances it.
+    /// The sequence number of the last batch that readers may see. Only the writer advances it.
     pub(super) published: AtomicU64,
+    /// The number of write failures so far. A batch that was built before the last failure is rejected (E6).
     pub(super) generation: AtomicU64,
-    /// Size of the keys and values in the queue.
+    /// The size of the keys and values in the writer's queue.
     pub(super) queued_bytes: AtomicU64,
     pub(super) closed: AtomicBool,
-    /// Number of commands that are about to enter the queue.
+    /// The number of commands that are about to enter the writer's queue. Closing the engine waits for them.
     pub(super) entering: AtomicU64,
     /// True if the last write failed.
     pub(super) failing: AtomicBool,
-    /// True if the log syncer knows of writes that are not on disk yet.
+    /// True if the log syncer thread has been told of writes that are not on disk yet.
     pub(super) syncer_has_work: AtomicBool,
-    /// Locked before `snapshots`.
+    /// Key ranges in which every row is removed, so that scans can skip them. Lock this before `snapshots`.
     pub(super) gaps: Mutex<Gaps>,
+    /// The sequence numbers of all live [`Snapshot`]s.
     pub(super) snapshots: Snapshots,
+    /// The free disk space, and how much of it accepted batches have claimed.
     pub(super) space: Space,
-    /// True if a flush would free space. The log syncer tells the writer.
+    /// Set to ask for a flush, for example because it would free space. The log syncer passes the request to the
+    /// writer.
     pub(super) wants_flush: AtomicBool,
-    /// The same for [`Command::ShrinkFlush`](super::writer::Command::ShrinkFlush).
+    /// Like `wants_flush`, but asks for [`Command::ShrinkFlush`](super::writer::Command::ShrinkFlush).
     pub(super) wants_smaller_flush: AtomicBool,
-    /// The tables of the running flush have at least this number. `u64::MAX` if none runs.
+    /// The tables that the running flush writes have this id or a higher one. `u64::MAX` if no flush is running.
     pub(super) flushing_from: AtomicU64,
-    /// For each keyspace, held by the one thread that replaces its tables.
+    /// One lock for each keyspace. A thread holds it while it replaces tables of that keyspace.
     pub(super) rewriting: [Mutex<()>; 4],
+    /// Tells merges what they must drop for a running [erasure](crate::Engine::erase).
     pub(super) erasing: Erasing,
+    /// True if large values are written to tables of their own.
     pub(super) keeps_values_apart: AtomicBool,
+    /// Makes the summary that stays with the key of such a value.
     pub(super) summarize: Mutex<Summarize>,
     pub(super) observer: OnceLock<Arc<dyn FlushObserver>>,
 }
@@ -84,6 +108,7 @@ impl Core {
         summarize: Summarize,
     ) -> Self {
         let keeps_values_apart = AtomicBool::new(catalogue.now().values.is_used);
+
         Self {
             space: Space::new(log.dir(), &options),
             options,
@@ -111,6 +136,7 @@ impl Core {
         }
     }
 
+    /// Asks the file system for its free space. Later batches are admitted against this measurement.
     pub(super) fn measure_space(&self) -> Room {
         self.space.measure(|| self.catalogue.now().memtable_bytes())
     }
@@ -121,28 +147,44 @@ impl Core {
         if contents.waiting().len() >= WAITING_MAX {
             return Some(BackgroundWork::Flush);
         }
-        let is_full = |keyspace: &Keyspace| contents.tables[*keyspace as usize].fresh() >= FRESH_MAX;
-        Keyspace::ALL.into_iter().find(is_full).map(BackgroundWork::Merge)
+
+        for keyspace in Keyspace::ALL {
+            let level_0_tables = contents.tables[keyspace as usize].fresh();
+            if level_0_tables >= LEVEL_0_TABLES_MAX {
+                return Some(BackgroundWork::Merge(keyspace));
+            }
+        }
+        None
     }
 
-    /// Returns how long the writer pauses before a group so that compaction can catch up. The pause grows with the
-    /// number of tables in level 0, so writes slow down for a while instead of stopping.
+    /// Returns how long the writer pauses before a group of batches, so that compaction can catch up. The pause grows
+    /// with the square of the excess tables in level 0, so writes slow down for a while instead of stopping.
     pub(super) fn pause(&self) -> Duration {
         let contents = self.catalogue.now();
-        let fresh = contents.tables.iter().map(|levels| levels.fresh()).max().unwrap_or(0);
-        let behind = u32::try_from(fresh.saturating_sub(FRESH_SLOW)).expect("invariant: level 0 is bounded");
-        PAUSE * behind * behind
+        let level_0_tables = contents.tables.iter().map(|levels| levels.fresh()).max().unwrap_or(0);
+
+        let excess = level_0_tables.saturating_sub(LEVEL_0_TABLES_SLOW);
+        let excess = u32::try_from(excess).expect("invariant: level 0 is bounded");
+        SHORTEST_PAUSE * excess * excess
     }
 
     /// Describes the current problem for the operator, if there is one.
     pub(super) fn trouble(&self) -> Option<String> {
         let damages = self.catalogue.damages().len();
-        let damaged = (damages > 0).then(|| format!("damaged key ranges awaiting repair: {damages}"));
-        self.signal.failure().map(|failure| format!("tables cannot be written: {failure}")).or(damaged)
+
+        if let Some(failure) = self.signal.failure() {
+            return Some(format!("tables cannot be written: {failure}"));
+        }
+        if damages > 0 {
+            return Some(format!("damaged key ranges awaiting repair: {damages}"));
+        }
+        None
     }
 
-    /// Returns the newest value of a key. This reads only the newest row, so no snapshot has to be registered. A row
-    /// that is in a memtable but not published yet is already in the log. The reader waits until it is published.
+    /// Returns the newest value of a key.
+    ///
+    /// This needs no [`Snapshot`], because it reads only the newest row. If that row is not published yet, the writer
+    /// has already logged it and is inserting the rest of its batch, so the reader waits for the batch to be published.
     pub(super) fn get(&self, keyspace: Keyspace, key: &[u8], mode: IoMode) -> Result<Option<Bytes>, ReadError> {
         match self.catalogue.now().get(keyspace, key, mode)? {
             RowLookup::InTables(value) => Ok(value),
@@ -171,101 +213,54 @@ impl Core {
         let mut spins = 0;
         while self.published.load(Ordering::Acquire) < sequence {
             spins += 1;
-            if spins < SPINS { std::hint::spin_loop() } else { std::thread::yield_now() }
-        }
-    }
-
-    /// See [`crate::Engine::scan_bytes`] and [`crate::Engine::scan_part`].
-    pub(super) fn scan(
-        &self,
-        keyspace: Keyspace,
-        from: &[u8],
-        to: Option<&[u8]>,
-        order: Order,
-        limits: ScanLimits,
-    ) -> Result<ScanPart, EngineError> {
-        let (mut part, mut bytes) = (ScanPart::default(), 0);
-        let (mut finder, (snapshot, contents)) = GapFinder::begin(&self.gaps, || Snapshot::take(self, keyspace));
-        let mut jump: Option<Arc<Gap>> = None;
-        loop {
-            let gap = jump.take();
-            let (from, to) = match (&gap, order) {
-                (None, _) => (from, to),
-                (Some(gap), Order::Ascending) => (&gap.to[..], to),
-                (Some(gap), Order::Descending) => (from, Some(&gap.from[..])),
-            };
-            if limits.rows == 0 || to.is_some_and(|to| to <= from) {
-                return Ok(part);
-            }
-            let rows = contents.scan(keyspace, from, to, order, snapshot.number);
-            let mut rows = PrefetchedValues::new(rows, &contents.values, limits);
-            while jump.is_none() {
-                let Some(row) = rows.next().transpose()? else { return Ok(part) };
-                part.examined += 1;
-                let (key, value) = (row.key.clone(), contents.values.read(row, IoMode::Blocking)?);
-                if keyspace == Keyspace::Names {
-                    jump = finder.meet(&key, value.is_none());
-                }
-                match value {
-                    Some(value) => {
-                        bytes += value.len();
-                        part.rows.push((key, value));
-                        if part.rows.len() == limits.rows || bytes >= limits.bytes {
-                            return Ok(part);
-                        }
-                    }
-                    None if part.examined >= limits.examined => return Ok(ScanPart { stopped_at: Some(key), ..part }),
-                    None => {}
-                }
+            if spins < SPINS_BEFORE_YIELD {
+                std::hint::spin_loop();
+            } else {
+                std::thread::yield_now();
             }
         }
-    }
-
-    /// See [`crate::Engine::scan_summaries`].
-    pub(super) fn scan_summaries(
-        &self,
-        from: &[u8],
-        to: Option<&[u8]>,
-        limits: ScanLimits,
-    ) -> Result<Vec<(Bytes, Scanned)>, EngineError> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
-        if limits.rows == 0 || to.is_some_and(|to| to <= from) {
-            return Ok(found);
-        }
-        let (snapshot, contents) = Snapshot::take(self, Keyspace::Objects);
-        for row in contents.scan(Keyspace::Objects, from, to, Order::Ascending, snapshot.number) {
-            let row = row?;
-            let key = row.key.clone();
-            let Some(scanned) = contents.values.summary(row, IoMode::Blocking)? else { continue };
-            let (Scanned::Value(read) | Scanned::Summary(read)) = &scanned;
-            bytes += read.len();
-            found.push((key, scanned));
-            if found.len() == limits.rows || bytes >= limits.bytes {
-                break;
-            }
-        }
-        Ok(found)
     }
 }
 
-/// A scan ends at the first of these limits.
-#[derive(Clone, Copy)]
-pub(super) struct ScanLimits {
-    pub(super) rows: usize,
-    /// The size of the values.
-    pub(super) bytes: usize,
-    /// Rows and removed rows. Only a removed row ends the scan for this.
-    pub(super) examined: usize,
-}
-
-/// The sequence number at which a scan reads. Memtables keep the versions that it sees.
+/// A sequence number at which a reader sees one keyspace, whatever is written later.
+///
+/// A memtable normally frees a row's old version when the row is written again. While a snapshot exists, its number is
+/// registered in [`Core::snapshots`], and the memtables keep the versions that were current at that number.
+///
+/// `C` is `&Core` for a scan, and `Arc<Core>` for [`Pinned`].
 pub(super) struct Snapshot<C: Deref<Target = Core>> {
     pub(super) number: u64,
     keyspace: Keyspace,
     core: C,
 }
 
-/// A snapshot of the objects that outlasts the call which took it.
+impl<C: Deref<Target = Core>> Snapshot<C> {
+    /// Registers the last published sequence number, and returns it with the memtables and tables of that moment.
+    pub(super) fn take(core: C, keyspace: Keyspace) -> (Self, Arc<Contents>) {
+        // The writer holds this lock while it inserts and publishes a batch, so no batch is half inserted here.
+        let mut registered = core.snapshots.lock();
+        let number = core.published.load(Ordering::Acquire);
+        registered[keyspace as usize].push(number);
+        let contents = Arc::clone(&core.catalogue.now());
+        drop(registered);
+
+        (Self { number, keyspace, core }, contents)
+    }
+}
+
+impl<C: Deref<Target = Core>> Drop for Snapshot<C> {
+    fn drop(&mut self) {
+        let mut registered = self.core.snapshots.lock();
+        let numbers = &mut registered[self.keyspace as usize];
+
+        // Other snapshots may have the same number, so only one entry is removed.
+        if let Some(index) = numbers.iter().position(|&number| number == self.number) {
+            numbers.swap_remove(index);
+        }
+    }
+}
+
+/// The result of [`Engine::pin_objects`](crate::Engine::pin_objects): a snapshot of the objects that the caller keeps.
 pub(super) struct Pinned {
     snapshot: Snapshot<Arc<Core>>,
     contents: Arc<Contents>,
@@ -281,26 +276,5 @@ impl Pinned {
 impl PinnedObjects for Pinned {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         Ok(self.contents.get_at(Keyspace::Objects, key, self.snapshot.number)?)
-    }
-}
-
-impl<C: Deref<Target = Core>> Snapshot<C> {
-    /// Registers the last published number, and returns it with the contents of that moment.
-    pub(super) fn take(core: C, keyspace: Keyspace) -> (Self, Arc<Contents>) {
-        let mut all = core.snapshots.lock();
-        let number = core.published.load(Ordering::Acquire);
-        all[keyspace as usize].push(number);
-        let contents = Arc::clone(&core.catalogue.now());
-        drop(all);
-        (Self { number, keyspace, core }, contents)
-    }
-}
-
-impl<C: Deref<Target = Core>> Drop for Snapshot<C> {
-    fn drop(&mut self) {
-        let numbers = &mut self.core.snapshots.lock()[self.keyspace as usize];
-        if let Some(at) = numbers.iter().position(|&number| number == self.number) {
-            numbers.swap_remove(at);
-        }
     }
 }

@@ -1,4 +1,11 @@
-//! The commit log: one checksummed record per group, and one `fdatasync` per group that asks for it.
+//! The commit log, which keeps batches durable until a flush has written them to tables.
+//!
+//! The writer thread commits batches in groups. Each group becomes one checksummed *record*, followed by one
+//! `fdatasync` if any of its batches asks for that. Records are appended to numbered files, the *segments*:
+//! 1. The [`syncer`] thread prepares the next segment in advance. It reuses an old file (a *spare*) or creates one, and
+//!    may fill it with zeros, because a sync is cheaper if the write has not made the file longer.
+//! 2. The writer appends to the current segment until it is full, and then closes it.
+//! 3. When all batches of a closed segment are in tables, the flush thread releases it, and its file becomes a spare.
 //!
 //! The writer thread owns [`Log`]. Other threads use [`LogShared`].
 //!
@@ -28,29 +35,34 @@ use super::segment::{self, NewSegment, PAGE_BYTES, RECORDS_START, Segment};
 use super::spares::{self, Spares};
 use crate::Durability;
 
-/// Zeros in a segment make each sync cheaper, by about the time that the disk needs for this many of them.
+/// Filling a segment with zeros makes each sync cheaper, by about the time that the disk needs to write this many
+/// zeros. So zeros pay off if the log is synced at least once for this many bytes.
 const ZEROS_PER_SYNC: u64 = 256 << 10;
-/// The same for batches of [`LARGE_BATCH_BYTES`] and more. Their values are written only once more, so zeros would add half
-/// to all that the disk writes.
+/// Replaces [`ZEROS_PER_SYNC`] if the batches are large. Merges do not copy large values, so the disk writes them only
+/// twice: to the log and to a table. Zeros would add half as much again.
 const ZEROS_PER_LARGE_SYNC: u64 = 32 << 10;
+/// The average size from which the batches of a segment count as large.
 const LARGE_BATCH_BYTES: u64 = 4 << 10;
 
 /// A segment that takes no more records.
 #[derive(Debug)]
 pub(super) struct ClosedSegment {
     pub(super) id: u64,
-    /// Number of its last batch.
+    /// The sequence number of its last batch.
     pub(super) last: u64,
     pub(super) bytes: u64,
 }
 
-/// How much of the log is written and how much is on disk, as batch numbers.
+/// How much of the log is written, and how much is on disk.
 #[derive(Debug)]
 struct LogProgress {
-    /// The segment that takes records. `None`: nothing was written since the start.
+    /// The file of the current segment. `None` if nothing has been written since the start.
     file: Option<Arc<File>>,
+    /// The used length of that file.
     bytes: u64,
+    /// The sequence number of the last batch that was written or [skipped](Log::skip_to).
     written: u64,
+    /// All batches up to this sequence number are on disk.
     durable: u64,
 }
 
@@ -58,18 +70,29 @@ struct LogProgress {
 /// their batches.
 #[derive(Debug)]
 struct NextSegment {
-    id: u64,
+    /// The first id that no segment has had yet.
+    unused_id: u64,
+    /// The segment that is being prepared or is ready, if there is one.
     segment: Option<NewSegment>,
 }
 
 impl NextSegment {
-    fn create(&mut self, dir: &Path, spares: &Spares) -> io::Result<NewSegment> {
-        // A number is used only once, even if the file cannot be created.
-        self.id += 1;
-        match spares.take() {
-            Some(spare) => NewSegment::reuse(dir, self.id - 1, &spare).inspect_err(|_| spares::remove(&spare)),
-            None => NewSegment::create(dir, self.id - 1),
+    /// Takes the segment that is being prepared. If there is none, makes one from a spare or from a new file.
+    fn take_or_create(&mut self, dir: &Path, spares: &Spares) -> io::Result<NewSegment> {
+        if let Some(segment) = self.segment.take() {
+            return Ok(segment);
         }
+
+        // An id is used only once, even if the file cannot be created.
+        let id = self.unused_id;
+        self.unused_id += 1;
+
+        let Some(spare) = spares.take() else { return NewSegment::create(dir, id) };
+        let reused = NewSegment::reuse(dir, id, &spare);
+        if reused.is_err() {
+            spares::remove(&spare);
+        }
+        reused
     }
 }
 
@@ -79,26 +102,29 @@ pub(super) struct LogShared {
     dir: PathBuf,
     segment_bytes: u64,
     progress: Mutex<LogProgress>,
+    /// The segments that are needed until their batches are in tables, oldest first.
     pub(super) closed: Mutex<VecDeque<ClosedSegment>>,
     next: Mutex<NextSegment>,
     spares: Spares,
-    /// Whether the last segment was synced so often that zeros in the next one pay off. Otherwise they would halve the
-    /// speed of large writes, such as the copies of a node that joins.
+    /// True if the last segment was synced so often that filling the next one with zeros pays off. With few syncs,
+    /// zeros would halve the speed of large writes, such as the rows that a joining node copies.
     needs_zeros: AtomicBool,
     /// Held during a sync. If two syncs ran at the same time, only one of them would see a failure.
-    one_sync: Mutex<()>,
+    sync_lock: Mutex<()>,
+    /// Counts and times the syncs.
     pub(super) syncs: CallTimer,
-    /// Times the writer's other calls, in which a disk can hang before any sync begins.
+    /// Times the writer's other file calls, in which a disk can hang before any sync begins.
     pub(super) writes: CallTimer,
+    /// The size of all records that were written since the start.
     pub(super) bytes_total: AtomicU64,
 }
 
 /// The end of the log when it was opened.
 #[derive(Debug)]
 pub(super) struct LogEnd {
-    /// All existing segments have lower numbers.
+    /// The id for the next segment. All existing segments have lower ids.
     pub(super) next_id: u64,
-    /// Number of the last batch. It is on disk.
+    /// The sequence number of the last batch, which is on disk.
     pub(super) last: u64,
     /// Segments that are needed until their batches are in tables.
     pub(super) closed: VecDeque<ClosedSegment>,
@@ -119,59 +145,55 @@ impl LogShared {
         self.closed.lock().iter().map(|segment| segment.bytes).sum()
     }
 
-    /// Returns the number of the last batch that was written or skipped.
+    /// Returns the sequence number of the last batch that was written or [skipped](Log::skip_to).
     pub(super) fn written(&self) -> u64 {
         self.progress.lock().written
     }
 
-    /// Prepares the next part of the next segment. Returns true if more is left to prepare.
+    /// Takes one step in preparing the next segment. Returns true if more steps are needed.
     ///
     /// # Errors
     /// The disk returned an error. The file is removed.
     pub(super) fn prepare_next(&self) -> io::Result<bool> {
         let mut next = self.next.lock();
-        let mut segment = match next.segment.take() {
-            Some(segment) => segment,
-            None => next.create(&self.dir, &self.spares)?,
-        };
-        let zeros = if self.needs_zeros.load(Ordering::Relaxed) { self.segment_bytes } else { 0 };
-        let more = segment.prepare(&self.dir, zeros)?;
+        let mut segment = next.take_or_create(&self.dir, &self.spares)?;
+
+        let zeroed_bytes = if self.needs_zeros.load(Ordering::Relaxed) { self.segment_bytes } else { 0 };
+        let has_more = segment.prepare(&self.dir, zeroed_bytes)?;
+
         next.segment = Some(segment);
-        Ok(more)
+        Ok(has_more)
     }
 
     /// Removes the next segment and the spares when the engine is closed.
     pub(super) fn give_up_unused(&self) {
+        // Dropping a `NewSegment` removes its file.
         self.next.lock().segment = None;
         self.spares.shrink_to(0);
     }
 
-    /// Gives up the next segment and the spares, which may contain old records, and never reuses the files of the segments so
-    /// far. Returns the number of the first segment after them.
+    /// Ensures that no existing file of the log is reused, because an [erasure](crate::Engine::erase) must get rid of
+    /// the old records in them. The next segment and the spares are removed now, and the other files when they are
+    /// released.
+    ///
+    /// Returns the id of the first segment that will have a new file.
     pub(super) fn stop_reusing_files(&self) -> u64 {
         let mut next = self.next.lock();
         next.segment = None;
-        self.spares.keep_only_from(next.id);
-        next.id
+        self.spares.keep_only_from(next.unused_id);
+        next.unused_id
     }
 
-    /// True if the file of a segment with a lower number may be left.
+    /// True if the file of a segment before `id` may still exist, in the log or as a spare.
     pub(super) fn has_files_before(&self, id: u64) -> bool {
-        let has_any = |dir| match segment::list(dir) {
-            Ok(ids) => ids.first().is_some_and(|&first| first < id),
-            Err(error) => error.kind() != io::ErrorKind::NotFound,
-        };
-        // In the order in which a file moves.
-        has_any(&self.dir) || has_any(self.spares.dir())
+        // A file moves from the log to the spares. Looking in the same order finds one that moves meanwhile.
+        may_have_segment_before(&self.dir, id) || may_have_segment_before(self.spares.dir(), id)
     }
 
     /// Returns the next segment, even if it is only partly prepared.
     fn take_next(&self) -> io::Result<Segment> {
         let mut next = self.next.lock();
-        let segment = match next.segment.take() {
-            Some(segment) => segment,
-            None => next.create(&self.dir, &self.spares)?,
-        };
+        let segment = next.take_or_create(&self.dir, &self.spares)?;
         segment.begin(&self.dir)
     }
 
@@ -180,36 +202,51 @@ impl LogShared {
         self.sync_if(|progress| progress.durable < progress.written, File::sync_data);
     }
 
+    /// Calls `sync` on the current segment if `is_needed` says so. Ends the process if the sync fails.
     fn sync_if(&self, is_needed: impl FnOnce(&LogProgress) -> bool, sync: fn(&File) -> io::Result<()>) {
-        let _one = self.one_sync.lock();
-        let (file, written) = {
-            let progress = self.progress.lock();
-            let Some(file) = progress.file.clone().filter(|_| is_needed(&progress)) else { return };
-            (file, progress.written)
-        };
+        let _only_sync = self.sync_lock.lock();
+
+        let progress = self.progress.lock();
+        if !is_needed(&progress) {
+            return;
+        }
+        let Some(file) = progress.file.clone() else { return };
+        let written_before_sync = progress.written;
+        drop(progress);
+
         if let Err(error) = self.syncs.time(|| sync(&file)) {
-            // `one_sync` is still held, so no other thread can mistake its own sync for a success.
+            // `sync_lock` is still held, so no other thread can mistake its own sync for a success.
             end_process(&format!("cannot sync the commit log: {error}"));
         }
-        self.progress.lock().durable = written;
+        self.progress.lock().durable = written_before_sync;
     }
 
-    /// Removes the segments whose batches are all in tables, which are the batches up to `flushed`. Their files become spares.
+    /// Takes the segments out of the log that have no batch after `flushed`, the last batch in the tables. Their files
+    /// become spares.
     pub(super) fn release(&self, flushed: u64) {
-        while let Some(released) = self.take_oldest(flushed) {
+        while let Some(released) = self.take_oldest_if_flushed(flushed) {
             self.spares.retire(&self.dir, released.id, self.segment_bytes);
         }
     }
 
-    /// Removes the spares that exceed `demand_bytes`, or that do not fit into `bytes_max` together with the log.
-    pub(super) fn trim_spares(&self, demand_bytes: u64, bytes_max: u64) {
-        let room_bytes = bytes_max.saturating_sub(self.bytes());
-        self.spares.shrink_to(demand_bytes.min(room_bytes) / self.segment_bytes);
+    fn take_oldest_if_flushed(&self, flushed: u64) -> Option<ClosedSegment> {
+        self.closed.lock().pop_front_if(|oldest| oldest.last <= flushed)
     }
 
-    fn take_oldest(&self, flushed: u64) -> Option<ClosedSegment> {
-        let mut closed = self.closed.lock();
-        if closed.front()?.last <= flushed { closed.pop_front() } else { None }
+    /// Removes the spares that exceed `demand_bytes`, which is what the log is expected to write soon, or that do not
+    /// fit into `bytes_max` together with the log.
+    pub(super) fn trim_spares(&self, demand_bytes: u64, bytes_max: u64) {
+        let room_bytes = bytes_max.saturating_sub(self.bytes());
+        let spares_max = demand_bytes.min(room_bytes) / self.segment_bytes;
+        self.spares.shrink_to(spares_max);
+    }
+}
+
+/// True if `dir` has a segment with an id below `id`, or if it exists but cannot be listed.
+fn may_have_segment_before(dir: &Path, id: u64) -> bool {
+    match segment::list(dir) {
+        Ok(ids) => ids.first().is_some_and(|&lowest| lowest < id),
+        Err(error) => error.kind() != io::ErrorKind::NotFound,
     }
 }
 
@@ -219,40 +256,43 @@ pub(super) struct Log {
     shared: Arc<LogShared>,
     /// `None` until the first record, so that a start without writes adds no segment.
     current: Option<Segment>,
-    /// Offset of the next record.
+    /// The offset of the next record in the current segment.
     offset: u64,
-    /// Number of the last batch.
+    /// The sequence number of the last batch that was written or skipped.
     last: u64,
-    /// The number of syncs before the current segment.
-    syncs_before: u64,
-    /// Number of the last batch before the current segment.
-    last_before: u64,
+    /// The number of syncs before the current segment began.
+    syncs_before_segment: u64,
+    /// The value of `last` when the current segment began.
+    last_before_segment: u64,
+    /// Wakes the syncer thread.
     syncer: Sender<()>,
 }
 
 impl Log {
-    /// Continues the log of the engine in `dir` after the end that recovery found. The log syncer ends when `syncer` is dropped.
+    /// Continues the log of the engine in `dir` after the end that recovery found. The syncer thread ends when `syncer`
+    /// is dropped.
     pub(super) fn new(dir: &Path, segment_bytes: u64, end: LogEnd, syncer: Sender<()>) -> Self {
         let shared = LogShared {
             dir: log_dir(dir),
             segment_bytes: segment_bytes.next_multiple_of(PAGE_BYTES),
             progress: Mutex::new(LogProgress { file: None, bytes: 0, written: end.last, durable: end.last }),
             closed: Mutex::new(end.closed),
-            next: Mutex::new(NextSegment { id: end.next_id, segment: None }),
+            next: Mutex::new(NextSegment { unused_id: end.next_id, segment: None }),
             spares: Spares::open(dir),
             needs_zeros: AtomicBool::new(true),
-            one_sync: Mutex::default(),
+            sync_lock: Mutex::default(),
             syncs: CallTimer::default(),
             writes: CallTimer::default(),
             bytes_total: AtomicU64::new(0),
         };
+
         Self {
             shared: Arc::new(shared),
             current: None,
             offset: 0,
             last: end.last,
-            syncs_before: 0,
-            last_before: end.last,
+            syncs_before_segment: 0,
+            last_before_segment: end.last,
             syncer,
         }
     }
@@ -266,57 +306,77 @@ impl Log {
         Arc::clone(&self.shared)
     }
 
-    /// Writes the record in `buffer` and returns the number of its first batch. With [`Durability::Fsync`] the record
-    /// is on disk when this returns.
+    /// Completes the header of the record in `buffer`, which holds this many `batches`, and writes the record. Returns
+    /// the sequence number of its first batch. With [`Durability::Fsync`] the record is on disk when this returns.
     ///
     /// # Errors
     /// The record is not in the log, neither now nor after a crash.
     pub(super) fn append(&mut self, buffer: &mut Vec<u8>, batches: u32, durability: Durability) -> io::Result<u64> {
-        let len = buffer.len() as u64;
-        let segment = self.segment_for(len)?;
-        let numbers = BatchNumbers { first: self.last + 1, batches, durable: self.shared.progress.lock().durable };
-        record::seal(buffer, RecordPosition { salt: segment.header.salt, offset: self.offset }, numbers);
-        let end = (self.offset + len).next_multiple_of(PAGE_BYTES);
-        buffer.resize(usize::try_from(end - self.offset).expect("invariant: a group fits into memory"), 0);
+        let record_bytes = buffer.len() as u64;
+        let segment = self.segment_for(record_bytes)?;
+
+        let durable = self.shared.progress.lock().durable;
+        let numbers = BatchNumbers { first: self.last + 1, batches, durable };
+        let position = RecordPosition { salt: segment.header.salt, offset: self.offset };
+        record::seal(buffer, position, numbers);
+
+        // The write is padded to the end of a page, so that the kernel need not read the page before it changes a part
+        // of it. The next record overwrites the padding.
+        let padded_end = (self.offset + record_bytes).next_multiple_of(PAGE_BYTES);
+        let padded_bytes = usize::try_from(padded_end - self.offset).expect("invariant: a group fits into memory");
+        buffer.resize(padded_bytes, 0);
+
         if let Err(error) = self.shared.writes.time(|| segment.file.write_all_at(buffer, self.offset)) {
             self.remove_record(&segment.file);
             return Err(error);
         }
-        self.offset += len;
+
+        self.offset += record_bytes;
         self.last = numbers.last();
-        {
-            let mut progress = self.shared.progress.lock();
-            (progress.written, progress.bytes) = (self.last, self.offset);
-        }
-        self.shared.bytes_total.fetch_add(len, Ordering::Relaxed);
+
+        let mut progress = self.shared.progress.lock();
+        progress.written = self.last;
+        progress.bytes = self.offset;
+        drop(progress);
+        self.shared.bytes_total.fetch_add(record_bytes, Ordering::Relaxed);
+
         if durability == Durability::Fsync {
             self.shared.sync();
         }
         Ok(numbers.first)
     }
 
-    /// Returns the number of the last batch that was written or skipped.
+    /// Returns the sequence number of the last batch that was written or skipped.
     pub(super) fn last(&self) -> u64 {
         self.last
     }
 
-    /// Leaves out the batches up to `last`. They must be in tables that the manifest names, so no start looks for them here.
+    /// Skips the sequence numbers up to `last`, whose batches have bypassed the log. Those batches must be in tables
+    /// that the manifest names, so that no start looks for them in the log.
     pub(super) fn skip_to(&mut self, last: u64) {
         self.shared.sync();
+
         let mut progress = self.shared.progress.lock();
-        (self.last, progress.written, progress.durable) = (last, last, last);
+        self.last = last;
+        progress.written = last;
+        progress.durable = last;
     }
 
     /// Removes a record whose write failed. It may be complete on disk, so it must be durably gone before the failure
     /// is reported.
     fn remove_record(&self, file: &File) {
         retry_or_end("remove a failed record from the commit log", || file.set_len(self.offset));
-        // There is only one attempt: a second sync would not report the failure of the first.
+
+        // The sync is not retried: a second sync would not report the failure of the first.
         self.shared.sync_if(|_| true, File::sync_all);
     }
 
-    fn segment_for(&mut self, len: u64) -> io::Result<Segment> {
-        let is_full = self.offset > RECORDS_START && self.offset + len > self.shared.segment_bytes;
+    /// Returns the segment for a record of this size, and begins a new segment if necessary.
+    fn segment_for(&mut self, record_bytes: u64) -> io::Result<Segment> {
+        // An empty segment takes any record, even one that is larger than a segment should be.
+        let has_records = self.offset > RECORDS_START;
+        let is_full = has_records && self.offset + record_bytes > self.shared.segment_bytes;
+
         match &self.current {
             Some(segment) if !is_full => Ok(segment.clone()),
             _ => self.rotate(),
@@ -329,23 +389,40 @@ impl Log {
     /// The next segment could not be created. The log is unchanged.
     pub(super) fn rotate(&mut self) -> io::Result<Segment> {
         let next = self.shared.writes.time(|| self.shared.take_next())?;
-        // Records in the next segment state that everything before them is on disk.
+
+        // Later syncs cover only the next segment, but its records will state that everything before them is on disk.
         self.shared.sync();
-        if let Some(left) = self.current.replace(next.clone()) {
-            let closed = ClosedSegment { id: left.header.id, last: self.last, bytes: self.offset };
+
+        if let Some(previous) = self.current.replace(next.clone()) {
+            let closed = ClosedSegment { id: previous.header.id, last: self.last, bytes: self.offset };
             self.shared.closed.lock().push_back(closed);
-            let syncs_total = self.shared.syncs.read().calls;
-            let syncs = syncs_total - std::mem::replace(&mut self.syncs_before, syncs_total);
-            let batches = self.last - std::mem::replace(&mut self.last_before, self.last);
-            let per_sync =
-                if batches * LARGE_BATCH_BYTES <= self.offset { ZEROS_PER_LARGE_SYNC } else { ZEROS_PER_SYNC };
-            self.shared.needs_zeros.store(syncs * per_sync >= self.offset, Ordering::Relaxed);
+            self.decide_on_zeros(self.offset);
         }
+
         self.offset = RECORDS_START;
         let mut progress = self.shared.progress.lock();
-        (progress.file, progress.bytes) = (Some(Arc::clone(&next.file)), self.offset);
+        progress.file = Some(Arc::clone(&next.file));
+        progress.bytes = self.offset;
         drop(progress);
+
+        // The syncer prepares the segment after this one.
         self.wake_syncer();
         Ok(next)
+    }
+
+    /// Decides whether the next segment to be prepared is filled with zeros, by whether that would have paid off for
+    /// the segment of `closed_bytes` that was just closed.
+    fn decide_on_zeros(&mut self, closed_bytes: u64) {
+        let syncs_total = self.shared.syncs.read().calls;
+        let syncs = syncs_total - self.syncs_before_segment;
+        self.syncs_before_segment = syncs_total;
+
+        let batches = self.last - self.last_before_segment;
+        self.last_before_segment = self.last;
+
+        let has_large_batches = batches * LARGE_BATCH_BYTES <= closed_bytes;
+        let zeros_per_sync = if has_large_batches { ZEROS_PER_LARGE_SYNC } else { ZEROS_PER_SYNC };
+        let zeros_pay_off = syncs * zeros_per_sync >= closed_bytes;
+        self.shared.needs_zeros.store(zeros_pay_off, Ordering::Relaxed);
     }
 }

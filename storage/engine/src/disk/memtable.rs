@@ -1,15 +1,19 @@
-//! The rows of a keyspace that are not in a table yet, in key order.
+//! Memtables: the rows that are not in a table yet, in key order. The writer thread inserts rows, readers look them up,
+//! and the flush thread writes them to tables.
 //!
-//! A new version of a row replaces the previous one, which is freed at once. So a memtable grows with the number of its
-//! keys, not with the number of writes. Only versions that a running scan reads are kept ([`Snapshots`]), until the row
-//! is written again.
+//! Each *version* of a row has the sequence number of the batch that wrote it. A new version replaces the previous one,
+//! which is freed at once. So a memtable grows with the number of its keys, not with the number of writes.
 //!
-//! A memtable is divided into parts by the first bits of the keys. Each part has its own lock, which is held for one
+//! The exception is a version that a running scan needs. A scan reads at a fixed sequence number, its *snapshot*. A
+//! version that is visible at one of the [`Snapshots`] is kept, and is freed by a write of the row after that scan has
+//! ended.
+//!
+//! A memtable is divided into *parts* by the first bits of the keys. Each part has its own lock, which is held for one
 //! row or a few. Keys of objects begin with their token, so they are spread evenly over the parts, and a part fits into
 //! the processor's cache.
 
-use std::borrow::Borrow;
-use std::cmp;
+mod key;
+
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::{Bound, Range};
@@ -19,6 +23,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 
+use self::key::{AsMemKey, MemKey, MemKeyRef, head_of};
 use super::row::{Row, Source};
 use crate::{Keyspace, Order, Write};
 
@@ -27,8 +32,10 @@ const PARTS_BITS: u32 = 10;
 /// Number of rows that a scan copies from a part at a time.
 const CHUNK_ROWS: usize = 64;
 
+/// What one batch has written to a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RowVersion {
+    /// The sequence number of the batch.
     pub(super) sequence: u64,
     /// `None`: the row was removed.
     pub(super) value: Option<Bytes>,
@@ -45,6 +52,7 @@ impl RowVersion {
 pub(super) enum KeyDistribution {
     /// The first bits of the keys are as good as random.
     Uniform,
+    /// The keys may all begin alike, so the memtable has a single part.
     Unknown,
 }
 
@@ -63,6 +71,7 @@ impl KeyDistribution {
 
 /// The rows of one keyspace. Only one thread at a time may write.
 pub(super) struct Memtable {
+    /// In key order. The number of parts is a power of two.
     parts: Box<[RwLock<Part>]>,
     bytes: AtomicU64,
     highest_sequence: AtomicU64,
@@ -76,7 +85,8 @@ pub(super) type Snapshots = Mutex<[Vec<u64>; 4]>;
 
 impl Memtable {
     pub(super) fn new(distribution: KeyDistribution) -> Self {
-        let parts = (0..1_usize << distribution.parts_bits()).map(|_| RwLock::default()).collect();
+        let part_count = 1_usize << distribution.parts_bits();
+        let parts = (0..part_count).map(|_| RwLock::default()).collect();
         Self { parts, bytes: AtomicU64::new(0), highest_sequence: AtomicU64::new(0) }
     }
 
@@ -84,21 +94,23 @@ impl Memtable {
     /// stored without a copy.
     pub(super) fn insert(&self, key: Bytes, version: RowVersion, snapshots: &[u64]) {
         let sequence = version.sequence;
-        let mut added = version.bytes();
-        let useless = {
-            let name = MemKey { head: head_of(&key), key };
-            let mut part = self.parts[self.part_of(name.head)].write();
-            match part.entry(name) {
-                Entry::Occupied(mut there) => there.get_mut().replace(version, snapshots),
-                Entry::Vacant(free) => {
-                    added += (size_of::<(MemKey, Versions)>() + free.key().key.len()) as u64;
-                    free.insert(Versions { latest: version, older: Vec::new() });
-                    SmallVec::new()
-                }
+        let mut added_bytes = version.bytes();
+        let key = MemKey::new(key);
+
+        let mut part = self.parts[self.part_of(key.head)].write();
+        let obsolete = match part.entry(key) {
+            Entry::Occupied(mut row) => row.get_mut().replace(version, snapshots),
+            Entry::Vacant(slot) => {
+                added_bytes += (size_of::<(MemKey, Versions)>() + slot.key().key.len()) as u64;
+                slot.insert(Versions { latest: version, older: Vec::new() });
+                SmallVec::new()
             }
         };
-        self.bytes.fetch_add(added, Ordering::Relaxed);
-        self.bytes.fetch_sub(useless.iter().map(RowVersion::bytes).sum(), Ordering::Relaxed);
+        drop(part);
+
+        let freed_bytes = obsolete.iter().map(RowVersion::bytes).sum();
+        self.bytes.fetch_add(added_bytes, Ordering::Relaxed);
+        self.bytes.fetch_sub(freed_bytes, Ordering::Relaxed);
         self.highest_sequence.fetch_max(sequence, Ordering::Relaxed);
     }
 
@@ -109,9 +121,11 @@ impl Memtable {
 
     /// Returns the version that a row had at `snapshot`.
     pub(super) fn get_at(&self, key: &[u8], snapshot: u64) -> Option<RowVersion> {
-        let head = head_of(key);
-        let part = self.parts[self.part_of(head)].read();
-        part.get(&MemKeyRef { head, key } as &dyn AsMemKey)?.at(snapshot).cloned()
+        let key = MemKeyRef::new(key);
+        let part = self.parts[self.part_of(key.head)].read();
+
+        let versions = part.get(&key as &dyn AsMemKey)?;
+        versions.at(snapshot).cloned()
     }
 
     /// Returns the rows with `from <= key < to` in order, as they were at `snapshot`. Removed rows are included.
@@ -121,21 +135,40 @@ impl Memtable {
 
     /// Like [`source`](Self::source), in either order.
     pub(super) fn source_in<'a>(&'a self, order: Order, from: &[u8], to: Option<&[u8]>, snapshot: u64) -> Source<'a> {
-        let parts = self.part_of(head_of(from))..to.map_or(self.parts.len(), |to| self.part_of(head_of(to)) + 1);
-        let (from, to) = (Bound::Included(Bytes::copy_from_slice(from)), to.map(Bytes::copy_from_slice));
-        let walk = MemtableIter { memtable: self, order, parts, from, to, snapshot, chunk: Vec::new().into_iter() };
-        Box::new(walk.map(Ok))
+        let first_part = self.part_of(head_of(from));
+        let end_part = match to {
+            Some(to) => self.part_of(head_of(to)) + 1,
+            None => self.parts.len(),
+        };
+
+        let rows = MemtableIter {
+            memtable: self,
+            order,
+            parts: first_part..end_part,
+            from: Bound::Included(Bytes::copy_from_slice(from)),
+            to: to.map(Bytes::copy_from_slice),
+            snapshot,
+            chunk: Vec::new().into_iter(),
+        };
+        Box::new(rows.map(Ok))
     }
 
-    /// Returns about `count` keys at equal distances, and the number of rows that each stands for.
+    /// Returns about `count` evenly spaced keys, and the number of rows that each one stands for.
     pub(super) fn sample(&self, count: usize) -> (Vec<Bytes>, usize) {
         let rows: usize = self.parts.iter().map(|part| part.read().len()).sum();
-        let (step, mut keys, mut passed) = (rows.div_ceil(count).max(1), Vec::new(), 0_usize);
+        let step = rows.div_ceil(count).max(1);
+
+        let mut keys = Vec::new();
+        let mut rows_in_earlier_parts = 0_usize;
         for part in &self.parts {
             let part = part.read();
-            let first = passed.next_multiple_of(step) - passed;
-            keys.extend(part.keys().skip(first).step_by(step).map(|name| name.key.clone()));
-            passed += part.len();
+
+            // Every `step`th row of the whole memtable is taken, so the count continues from the earlier parts.
+            let rows_to_skip = rows_in_earlier_parts.next_multiple_of(step) - rows_in_earlier_parts;
+            let sampled = part.keys().skip(rows_to_skip).step_by(step);
+            keys.extend(sampled.map(|mem_key| mem_key.key.clone()));
+
+            rows_in_earlier_parts += part.len();
         }
         (keys, step)
     }
@@ -150,9 +183,13 @@ impl Memtable {
         self.highest_sequence.load(Ordering::Relaxed)
     }
 
+    /// Returns the index of the part for a key that begins with the eight bytes `head`.
     fn part_of(&self, head: u64) -> usize {
         let bits = self.parts.len().trailing_zeros();
-        usize::try_from(head.checked_shr(u64::BITS - bits).unwrap_or(0)).expect("invariant: there are few parts")
+
+        // With a single part, the shift is by 64 bits, which `checked_shr` refuses.
+        let index = head.checked_shr(u64::BITS - bits).unwrap_or(0);
+        usize::try_from(index).expect("invariant: there are few parts")
     }
 }
 
@@ -171,7 +208,8 @@ impl Memtables {
 
     /// Inserts a write. `snapshots` are those of its keyspace.
     pub(super) fn insert(&self, sequence: u64, write: Write, snapshots: &[u64]) {
-        self.of(write.keyspace).insert(write.key, RowVersion { sequence, value: write.value }, snapshots);
+        let version = RowVersion { sequence, value: write.value };
+        self.of(write.keyspace).insert(write.key, version, snapshots);
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -188,82 +226,7 @@ impl Memtables {
     }
 }
 
-/// A key, with its first eight bytes as a number. They are enough to tell nearly all keys of objects apart.
-#[derive(PartialEq, Eq)]
-struct MemKey {
-    head: u64,
-    key: Bytes,
-}
-
-/// Returns the first eight bytes of a key as a big-endian number.
-fn head_of(key: &[u8]) -> u64 {
-    let mut head = [0; 8];
-    let len = key.len().min(8);
-    head[..len].copy_from_slice(&key[..len]);
-    u64::from_be_bytes(head)
-}
-
-/// A borrowed key for a lookup.
-struct MemKeyRef<'a> {
-    head: u64,
-    key: &'a [u8],
-}
-
-/// The common order of [`MemKey`] and [`MemKeyRef`], which is the byte order of the keys.
-trait AsMemKey {
-    fn mem_key(&self) -> (u64, &[u8]);
-}
-
-impl AsMemKey for MemKey {
-    fn mem_key(&self) -> (u64, &[u8]) {
-        (self.head, &self.key)
-    }
-}
-
-impl AsMemKey for MemKeyRef<'_> {
-    fn mem_key(&self) -> (u64, &[u8]) {
-        (self.head, self.key)
-    }
-}
-
-impl Ord for dyn AsMemKey + '_ {
-    fn cmp(&self, other: &Self) -> cmp::Ordering {
-        self.mem_key().cmp(&other.mem_key())
-    }
-}
-
-impl PartialOrd for dyn AsMemKey + '_ {
-    fn partial_cmp(&self, other: &Self) -> Option<cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for dyn AsMemKey + '_ {
-    fn eq(&self, other: &Self) -> bool {
-        self.mem_key() == other.mem_key()
-    }
-}
-
-impl Eq for dyn AsMemKey + '_ {}
-
-impl Ord for MemKey {
-    fn cmp(&self, other: &Self) -> cmp::Ordering {
-        self.mem_key().cmp(&other.mem_key())
-    }
-}
-
-impl PartialOrd for MemKey {
-    fn partial_cmp(&self, other: &Self) -> Option<cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl<'a> Borrow<dyn AsMemKey + 'a> for MemKey {
-    fn borrow(&self) -> &(dyn AsMemKey + 'a) {
-        self
-    }
-}
-
+/// The versions of one row.
 struct Versions {
     latest: RowVersion,
     /// Versions that running scans still need, newest first.
@@ -271,68 +234,109 @@ struct Versions {
 }
 
 impl Versions {
-    /// Replaces the latest version. Returns versions that are no longer needed.
+    /// Adds a new latest version. Returns the versions that none of the `snapshots` needs any more.
     fn replace(&mut self, latest: RowVersion, snapshots: &[u64]) -> SmallVec<RowVersion, 1> {
-        let before = std::mem::replace(&mut self.latest, latest);
+        let previous = std::mem::replace(&mut self.latest, latest);
         if snapshots.is_empty() && self.older.is_empty() {
-            return SmallVec::from([before]);
+            return SmallVec::from([previous]);
         }
-        let mut until = self.latest.sequence;
-        let is_needed = |version: &RowVersion| {
-            let shown = version.sequence..std::mem::replace(&mut until, version.sequence);
-            snapshots.iter().any(|snapshot| shown.contains(snapshot))
-        };
-        let older = std::mem::take(&mut self.older);
-        let (needed, useless): (Vec<_>, Vec<_>) = std::iter::once(before).chain(older).partition(is_needed);
-        self.older = needed;
-        useless.into()
+
+        let candidates = std::iter::once(previous).chain(std::mem::take(&mut self.older));
+        let mut obsolete = SmallVec::new();
+        let mut newer_sequence = self.latest.sequence;
+
+        for version in candidates {
+            // A version is visible from its own sequence number until that of the next newer version.
+            let visible_at = version.sequence..newer_sequence;
+            newer_sequence = version.sequence;
+
+            if snapshots.iter().any(|snapshot| visible_at.contains(snapshot)) {
+                self.older.push(version);
+            } else {
+                obsolete.push(version);
+            }
+        }
+        obsolete
     }
 
+    /// Returns the version that is visible at `snapshot`.
     fn at(&self, snapshot: u64) -> Option<&RowVersion> {
-        std::iter::once(&self.latest).chain(&self.older).find(|version| version.sequence <= snapshot)
+        if self.latest.sequence <= snapshot {
+            return Some(&self.latest);
+        }
+        self.older.iter().find(|version| version.sequence <= snapshot)
     }
 }
 
-/// Iterates over a memtable in order, a chunk of rows at a time.
+/// Iterates over a key range of a memtable. It copies a chunk of rows at a time, so it holds no lock between calls, and
+/// the writer can go on inserting.
 struct MemtableIter<'a> {
     memtable: &'a Memtable,
     order: Order,
-    /// The parts and the keys that are left.
+    /// The parts that may have more rows.
     parts: Range<usize>,
+    /// The lower end of the keys that are left. An ascending scan raises it after each chunk.
     from: Bound<Bytes>,
+    /// The exclusive upper end of the keys that are left, if there is one. A descending scan lowers it after each
+    /// chunk.
     to: Option<Bytes>,
     snapshot: u64,
+    /// The rows that were copied and have not been returned yet.
     chunk: std::vec::IntoIter<Row>,
 }
 
 impl MemtableIter<'_> {
     /// Copies the next chunk, which may be empty. Returns false at the end.
     fn take_chunk(&mut self) -> bool {
-        let (is_ascending, mut later) = (self.order == Order::Ascending, self.parts.clone());
-        let Some(part) = (if is_ascending { later.next() } else { later.next_back() }) else { return false };
-        let sought = |key| MemKeyRef { head: head_of(key), key };
-        let (from, to) = (self.from.as_ref().map(|key| sought(key)), self.to.as_deref().map(sought));
-        let from = from.as_ref().map(|from| from as &dyn AsMemKey);
-        let to = to.as_ref().map_or(Bound::Unbounded, |to| Bound::Excluded(to as &dyn AsMemKey));
-        let (mut chunk, mut seen, mut last) = (Vec::new(), 0, None);
-        let part = self.memtable.parts[part].read();
-        let mut rows = part.range::<dyn AsMemKey, _>((from, to));
-        let rows = std::iter::from_fn(|| if is_ascending { rows.next() } else { rows.next_back() });
-        for (name, row) in rows.take(CHUNK_ROWS) {
-            seen += 1;
-            chunk.extend(row.at(self.snapshot).map(|it| Row::new(name.key.clone(), it.value.clone())));
-            last = Some(&name.key);
+        let mut later_parts = self.parts.clone();
+        let Some(part_index) = next_in(self.order, &mut later_parts) else { return false };
+
+        // The map is searched with keys of the type `dyn AsMemKey`.
+        let from = self.from.as_ref().map(|key| MemKeyRef::new(key));
+        let to = self.to.as_deref().map(MemKeyRef::new);
+        let lower_bound = from.as_ref().map(|from| from as &dyn AsMemKey);
+        let upper_bound = match &to {
+            Some(to) => Bound::Excluded(to as &dyn AsMemKey),
+            None => Bound::Unbounded,
+        };
+
+        let part = self.memtable.parts[part_index].read();
+        let mut rows = part.range::<dyn AsMemKey, _>((lower_bound, upper_bound));
+        let mut chunk = Vec::new();
+        let mut last_key = None;
+
+        for _ in 0..CHUNK_ROWS {
+            let Some((mem_key, versions)) = next_in(self.order, &mut rows) else {
+                // This part is finished.
+                self.parts = later_parts;
+                break;
+            };
+
+            // A row that was first written after the snapshot has no version for it.
+            if let Some(version) = versions.at(self.snapshot) {
+                chunk.push(Row::new(mem_key.key.clone(), version.value.clone()));
+            }
+            last_key = Some(&mem_key.key);
         }
-        if seen < CHUNK_ROWS {
-            self.parts = later;
+
+        // The next chunk begins behind the last key of this one.
+        if let Some(last_key) = last_key.cloned() {
+            match self.order {
+                Order::Ascending => self.from = Bound::Excluded(last_key),
+                Order::Descending => self.to = Some(last_key),
+            }
         }
-        match last.cloned() {
-            Some(last) if is_ascending => self.from = Bound::Excluded(last),
-            Some(last) => self.to = Some(last),
-            None => {}
-        }
+
         self.chunk = chunk.into_iter();
         true
+    }
+}
+
+/// Takes the first or the last of `items`, whichever comes next in `order`.
+fn next_in<I: DoubleEndedIterator>(order: Order, items: &mut I) -> Option<I::Item> {
+    match order {
+        Order::Ascending => items.next(),
+        Order::Descending => items.next_back(),
     }
 }
 

@@ -1,4 +1,14 @@
-//! A record of the commit log: a group of batches under one checksum. `docs/internals/formats.md` describes the bytes.
+//! Encodes and decodes the records of the commit log. A record holds a group of batches that were committed together.
+//!
+//! The writer thread builds a record with [`begin`] and [`push_batch`], and the log completes it with [`seal`]. At a
+//! start, recovery decodes it with [`Record::read`]. All numbers are little-endian (see also
+//! `docs/internals/formats.md`):
+//!
+//! ```text
+//! record = header (see `field`), batch...
+//! batch  = number of writes (u32), write...
+//! write  = keyspace (u8), kind (u8), key length (u16), value length (u32), key, value
+//! ```
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -9,19 +19,36 @@ use crate::{Batch, Keyspace, Write};
 pub(super) const MAGIC: [u8; 4] = *b"RREC";
 /// Length of the header, which precedes the payload.
 pub(super) const HEADER_BYTES: usize = 48;
-/// Length of the part of the header that its own checksum covers.
-const HEADER_COVERED: usize = 40;
-/// Header of a write: keyspace, kind, key length, value length.
+/// Length of the number of writes, with which a batch begins.
+const BATCH_HEADER_BYTES: usize = 4;
+/// Length of the header of a write: keyspace, kind, key length, value length.
 const WRITE_HEADER_BYTES: usize = 8;
+
+/// The positions of the fields in a record's header.
+mod field {
+    use std::ops::Range;
+
+    pub(super) const MAGIC: Range<usize> = 0..4;
+    pub(super) const PAYLOAD_LEN: Range<usize> = 4..8;
+    pub(super) const FIRST_BATCH: Range<usize> = 8..16;
+    pub(super) const DURABLE_BATCH: Range<usize> = 16..24;
+    pub(super) const BATCHES: Range<usize> = 24..28;
+    pub(super) const UNUSED: Range<usize> = 28..32;
+    pub(super) const PAYLOAD_CHECKSUM: Range<usize> = 32..40;
+    /// Covers all fields before it.
+    pub(super) const HEADER_CHECKSUM: Range<usize> = 40..48;
+}
 
 const KIND_REMOVE: u8 = 0;
 const KIND_SET: u8 = 1;
 
-/// The position of a record, which seeds its checksums. The salt is a random number of the segment, so that bytes sent
-/// by a client are never a valid record.
+/// The position of a record. It seeds the record's checksums, so the same bytes are not valid anywhere else.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RecordPosition {
+    /// A random number in the header of the log file (the *segment*). Clients do not know it, so the bytes of a value
+    /// are never a valid record.
     pub(super) salt: u64,
+    /// The offset of the record in its segment.
     pub(super) offset: u64,
 }
 
@@ -29,6 +56,10 @@ impl RecordPosition {
     fn seed(self) -> u64 {
         // The multiplier is odd, so distinct offsets give distinct seeds.
         self.salt ^ self.offset.wrapping_mul(0x9E37_79B9_7F4A_7C15)
+    }
+
+    fn checksum(self, bytes: &[u8]) -> u64 {
+        xxh3_64_with_seed(bytes, self.seed())
     }
 }
 
@@ -42,31 +73,36 @@ pub(super) fn begin(buffer: &mut Vec<u8>) {
 pub(super) fn push_batch(buffer: &mut Vec<u8>, batch: &Batch) {
     let count = u32::try_from(batch.len()).expect("invariant: the size of a batch is limited");
     buffer.extend_from_slice(&count.to_le_bytes());
+
     for write in batch {
+        let kind = if write.value.is_some() { KIND_SET } else { KIND_REMOVE };
+        let value = write.value.as_deref().unwrap_or_default();
         let key_len = u16::try_from(write.key.len()).expect("invariant: submit checked the key's length");
-        let value = write.value.as_deref();
-        let value_len =
-            u32::try_from(value.map_or(0, <[u8]>::len)).expect("invariant: submit checked the value's length");
-        buffer.extend_from_slice(&[write.keyspace as u8, if value.is_some() { KIND_SET } else { KIND_REMOVE }]);
+        let value_len = u32::try_from(value.len()).expect("invariant: submit checked the value's length");
+
+        buffer.extend_from_slice(&[write.keyspace as u8, kind]);
         buffer.extend_from_slice(&key_len.to_le_bytes());
         buffer.extend_from_slice(&value_len.to_le_bytes());
         buffer.extend_from_slice(&write.key);
-        buffer.extend_from_slice(value.unwrap_or_default());
+        buffer.extend_from_slice(value);
     }
 }
 
-/// The batch numbers of a record. Batches are numbered across all segments. The log leaves out only those in tables.
+/// The sequence numbers of a record's batches. Batches are numbered consecutively across all segments. The log skips a
+/// number only if that batch is already in a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BatchNumbers {
     /// Number of the first batch.
     pub(super) first: u64,
+    /// How many batches the record has.
     pub(super) batches: u32,
-    /// Every batch up to this number was on disk when the record was written.
+    /// Every batch up to this number was on disk when the record was written. If such a batch is missing at a start,
+    /// recovery knows that the log is damaged, and that it was not just cut short by a crash.
     pub(super) durable: u64,
 }
 
 impl BatchNumbers {
-    /// Returns false for numbers that no log can have: those of no batch, or above 64 bits.
+    /// False if no log can have these numbers, because the record has no batch or the numbers overflow.
     fn are_possible(self) -> bool {
         self.batches > 0 && self.first.checked_add(self.batches.into()).is_some()
     }
@@ -77,19 +113,23 @@ impl BatchNumbers {
     }
 }
 
-/// Fills in the header.
-pub(super) fn seal(buffer: &mut [u8], place: RecordPosition, numbers: BatchNumbers) {
+/// Completes the record in `buffer` by filling in its header.
+pub(super) fn seal(buffer: &mut [u8], position: RecordPosition, numbers: BatchNumbers) {
     let (header, payload) = buffer.split_at_mut(HEADER_BYTES);
     let payload_len = u32::try_from(payload.len()).expect("invariant: a group is far below 4 GiB");
-    header[..4].copy_from_slice(&MAGIC);
-    header[4..8].copy_from_slice(&payload_len.to_le_bytes());
-    header[8..16].copy_from_slice(&numbers.first.to_le_bytes());
-    header[16..24].copy_from_slice(&numbers.durable.to_le_bytes());
-    header[24..28].copy_from_slice(&numbers.batches.to_le_bytes());
-    header[28..32].fill(0);
-    header[32..40].copy_from_slice(&xxh3_64_with_seed(payload, place.seed()).to_le_bytes());
-    let checksum = xxh3_64_with_seed(&header[..HEADER_COVERED], place.seed());
-    header[40..48].copy_from_slice(&checksum.to_le_bytes());
+
+    header[field::MAGIC].copy_from_slice(&MAGIC);
+    header[field::PAYLOAD_LEN].copy_from_slice(&payload_len.to_le_bytes());
+    header[field::FIRST_BATCH].copy_from_slice(&numbers.first.to_le_bytes());
+    header[field::DURABLE_BATCH].copy_from_slice(&numbers.durable.to_le_bytes());
+    header[field::BATCHES].copy_from_slice(&numbers.batches.to_le_bytes());
+    header[field::UNUSED].fill(0);
+
+    let payload_checksum = position.checksum(payload);
+    header[field::PAYLOAD_CHECKSUM].copy_from_slice(&payload_checksum.to_le_bytes());
+
+    let header_checksum = position.checksum(&header[..field::HEADER_CHECKSUM.start]);
+    header[field::HEADER_CHECKSUM].copy_from_slice(&header_checksum.to_le_bytes());
 }
 
 /// A record whose checksums match.
@@ -100,22 +140,39 @@ pub(super) struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    /// Returns the record at the start of `bytes`, if it is complete and belongs to `place`. The header is checked
-    /// first. Otherwise bytes that look like headers could make a search read the rest of the file once for each of
-    /// them.
-    pub(super) fn read(bytes: &'a [u8], place: RecordPosition) -> Option<Self> {
+    /// Returns the record at the start of `bytes`, if it is intact and was written at `position`.
+    pub(super) fn read(bytes: &'a [u8], position: RecordPosition) -> Option<Self> {
         let header = bytes.get(..HEADER_BYTES)?;
-        if header[..4] != MAGIC || xxh3_64_with_seed(&header[..HEADER_COVERED], place.seed()) != u64_at(header, 40) {
+        if header[field::MAGIC] != MAGIC {
             return None;
         }
-        let payload = bytes.get(HEADER_BYTES..HEADER_BYTES + u32_at(header, 4) as usize)?;
-        let numbers =
-            BatchNumbers { first: u64_at(header, 8), durable: u64_at(header, 16), batches: u32_at(header, 24) };
-        let is_whole = numbers.are_possible() && xxh3_64_with_seed(payload, place.seed()) == u64_at(header, 32);
-        is_whole.then_some(Self { numbers, payload })
+
+        // The header is verified before the payload. Otherwise, bytes that only look like headers could make a search
+        // for records read the rest of the file once for each of them.
+        let header_checksum = position.checksum(&header[..field::HEADER_CHECKSUM.start]);
+        if header_checksum != u64_at(header, field::HEADER_CHECKSUM.start) {
+            return None;
+        }
+
+        let numbers = BatchNumbers {
+            first: u64_at(header, field::FIRST_BATCH.start),
+            durable: u64_at(header, field::DURABLE_BATCH.start),
+            batches: u32_at(header, field::BATCHES.start),
+        };
+        if !numbers.are_possible() {
+            return None;
+        }
+
+        let payload_len = u32_at(header, field::PAYLOAD_LEN.start) as usize;
+        let payload = bytes.get(HEADER_BYTES..HEADER_BYTES + payload_len)?;
+        if position.checksum(payload) != u64_at(header, field::PAYLOAD_CHECKSUM.start) {
+            return None;
+        }
+
+        Some(Self { numbers, payload })
     }
 
-    /// Length in the file.
+    /// Returns the record's length in the file.
     pub(super) fn bytes(&self) -> usize {
         HEADER_BYTES + self.payload.len()
     }
@@ -127,41 +184,57 @@ impl<'a> Record<'a> {
     /// The payload is invalid although its checksum matches, so another program wrote it.
     pub(super) fn replay(&self, mut apply: impl FnMut(u64, Write)) -> Result<(), String> {
         let mut rest = self.payload;
+
         for sequence in self.numbers.first..=self.numbers.last() {
-            for _ in 0..u32_at(take(&mut rest, 4)?, 0) {
+            let batch_header = take(&mut rest, BATCH_HEADER_BYTES)?;
+            let writes = u32_at(batch_header, 0);
+            for _ in 0..writes {
                 apply(sequence, take_write(&mut rest)?);
             }
         }
-        if rest.is_empty() { Ok(()) } else { Err(format!("{} bytes follow the last batch", rest.len())) }
+
+        if !rest.is_empty() {
+            return Err(format!("{} bytes follow the last batch", rest.len()));
+        }
+        Ok(())
     }
 }
 
+/// Removes the first `len` bytes from `rest`, and returns them.
 fn take<'a>(rest: &mut &'a [u8], len: usize) -> Result<&'a [u8], String> {
     let (head, tail) = rest.split_at_checked(len).ok_or_else(|| "a batch ends early".to_owned())?;
     *rest = tail;
     Ok(head)
 }
 
+/// Removes the first write from `rest`, and decodes it.
 fn take_write(rest: &mut &[u8]) -> Result<Write, String> {
     let header = take(rest, WRITE_HEADER_BYTES)?;
-    let keyspace = *Keyspace::ALL
-        .get(usize::from(header[0]))
-        .ok_or_else(|| format!("keyspace {} is not known to this version", header[0]))?;
+    let keyspace_number = header[0];
+    let kind = header[1];
     let key_len = usize::from(u16::from_le_bytes([header[2], header[3]]));
     let value_len = u32_at(header, 4) as usize;
+
+    let Some(&keyspace) = Keyspace::ALL.get(usize::from(keyspace_number)) else {
+        return Err(format!("keyspace {keyspace_number} is not known to this version"));
+    };
+
     let key = Bytes::copy_from_slice(take(rest, key_len)?);
     let value = Bytes::copy_from_slice(take(rest, value_len)?);
-    match header[1] {
+
+    match kind {
         KIND_SET => Ok(Write { keyspace, key, value: Some(value) }),
         KIND_REMOVE => Ok(Write { keyspace, key, value: None }),
-        kind => Err(format!("kind {kind} of a write is not known to this version")),
+        _ => Err(format!("kind {kind} of a write is not known to this version")),
     }
 }
 
+/// Reads the little-endian `u32` at offset `at`.
 pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("invariant: four bytes"))
 }
 
+/// Reads the little-endian `u64` at offset `at`.
 pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("invariant: eight bytes"))
 }

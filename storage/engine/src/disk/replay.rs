@@ -1,4 +1,8 @@
-//! Compares the objects that were read back from the commit log with those in the tables.
+//! Builds the [`Replay`]: for each object that a start has read back from the commit log, its value in the tables and
+//! its value in the log.
+//!
+//! The store saves its Merkle trees with each flush, so the saved trees describe the tables. With the replay, it brings
+//! them up to date after a crash without reading every row.
 
 use std::sync::Arc;
 use std::vec;
@@ -12,12 +16,18 @@ use crate::{Keyspace, Replay, ReplayedRow, Scanned};
 /// The number of rows that one prefetch covers.
 const PREFETCHED_ROWS: usize = 256;
 
-/// Call this after the log was read and before the first write. Later flushes and merges do not change the result.
+/// Returns the replay of an engine whose tables have the batches up to `flushed`.
+///
+/// Call this after the log was read and before the first write, when the active memtable holds exactly the rows from
+/// the log. Later flushes and merges do not change the result.
 pub(super) fn of(opened: &Contents, flushed: u64) -> Replay {
-    // A memtable never fails.
-    let logged: Vec<_> = opened.active().of(Keyspace::Objects).source(&[], None, u64::MAX).flatten().collect();
+    let memtable = opened.active().of(Keyspace::Objects);
+    let all_rows = memtable.source(&[], None, u64::MAX);
 
-    let rows = Comparison {
+    // Reading a memtable never fails, so `flatten` drops nothing.
+    let logged: Vec<Row> = all_rows.flatten().collect();
+
+    let rows = ReplayedRows {
         logged: logged.into_iter(),
         prefetched: 0,
         levels: Arc::clone(&opened.tables[Keyspace::Objects as usize]),
@@ -27,23 +37,28 @@ pub(super) fn of(opened: &Contents, flushed: u64) -> Replay {
 }
 
 /// Looks up each logged row in the tables as they were at the start.
-struct Comparison {
+struct ReplayedRows {
+    /// The rows from the log that have not been returned yet.
     logged: vec::IntoIter<Row>,
     /// How many of the next rows have been prefetched.
     prefetched: usize,
     levels: Arc<Levels>,
+    /// The tables of large values.
     values: Arc<Values>,
 }
 
-impl Comparison {
+impl ReplayedRows {
+    /// Loads the next rows from the tables into the page cache, so that their lookups do not each wait for the disk.
     fn prefetch_next_rows(&mut self) {
         let next_rows = self.logged.as_slice().iter().take(PREFETCHED_ROWS);
         let keys: Vec<&[u8]> = next_rows.map(|row| &row.key[..]).collect();
 
+        // `in_tables` reads a large value only if it has no summary.
         prefetch(&self.levels, &self.values, &keys, |summary| summary.is_empty());
         self.prefetched = keys.len();
     }
 
+    /// Returns the value that the tables have for a key, or its summary if it is large.
     fn in_tables(&self, key: &[u8]) -> Result<Option<Scanned>, ReadError> {
         match self.levels.get(key, IoMode::Blocking)? {
             Some(row) => self.values.summary(row, IoMode::Blocking),
@@ -52,7 +67,7 @@ impl Comparison {
     }
 }
 
-impl Iterator for Comparison {
+impl Iterator for ReplayedRows {
     type Item = ReplayedRow;
 
     fn next(&mut self) -> Option<ReplayedRow> {

@@ -1,7 +1,10 @@
-//! Segments of the commit log: their names, headers and creation.
+//! The files of the commit log, called *segments*: their names, their headers, and how a new one is prepared.
 //!
-//! A segment gets its number and its salt when it is created, and is written once from front to back. Its file may be one
-//! of the [`spares`](super::spares). The old records in that have another salt, so they are no more valid than zeros.
+//! A segment is a page with a [`Header`], followed by records. It is written once from front to back. It gets an id and
+//! a *salt* when it is created: a random number that seeds the checksums of its records.
+//!
+//! A segment may reuse the file of an earlier one, a [spare](super::spares). The old records in that file have another
+//! salt, so their checksums do not match, and a start ignores them as it ignores zeros.
 
 use std::fs::{self, File};
 use std::io;
@@ -22,8 +25,21 @@ pub(super) const RECORDS_START: u64 = PAGE_BYTES;
 const MAGIC: [u8; 8] = *b"RONDOLOG";
 const VERSION: u32 = 2;
 const HEADER_BYTES: usize = 40;
+/// The most zeros that one step of [`NewSegment::prepare`] writes.
 const ZEROS_BYTES: u64 = 1 << 20;
 const EXTENSION: &str = "log";
+
+/// The positions of the fields in a segment's header. Numbers are little-endian, and all other bytes are zero.
+mod field {
+    use std::ops::Range;
+
+    pub(super) const MAGIC: Range<usize> = 0..8;
+    pub(super) const VERSION: Range<usize> = 8..12;
+    pub(super) const ID: Range<usize> = 16..24;
+    pub(super) const SALT: Range<usize> = 24..32;
+    /// Covers all bytes before it.
+    pub(super) const CHECKSUM: Range<usize> = 32..40;
+}
 
 /// The header of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,32 +56,40 @@ impl Header {
         Ok(Self { id, salt })
     }
 
+    /// Returns the first page of the segment.
     pub(super) fn encode(self) -> Vec<u8> {
         let mut page = vec![0; usize::try_from(PAGE_BYTES).expect("invariant: a page fits into memory")];
-        page[..8].copy_from_slice(&MAGIC);
-        page[8..12].copy_from_slice(&VERSION.to_le_bytes());
-        page[16..24].copy_from_slice(&self.id.to_le_bytes());
-        page[24..32].copy_from_slice(&self.salt.to_le_bytes());
-        let checksum = xxh3_64(&page[..32]);
-        page[32..40].copy_from_slice(&checksum.to_le_bytes());
+        page[field::MAGIC].copy_from_slice(&MAGIC);
+        page[field::VERSION].copy_from_slice(&VERSION.to_le_bytes());
+        page[field::ID].copy_from_slice(&self.id.to_le_bytes());
+        page[field::SALT].copy_from_slice(&self.salt.to_le_bytes());
+
+        let checksum = xxh3_64(&page[..field::CHECKSUM.start]);
+        page[field::CHECKSUM].copy_from_slice(&checksum.to_le_bytes());
         page
     }
 
     /// Decodes the header of segment `id`. Returns `None` if the header is damaged or belongs to another segment.
     pub(super) fn decode(bytes: &[u8], id: u64) -> Option<Self> {
         let header = bytes.get(..HEADER_BYTES)?;
-        let is_whole =
-            header[..8] == MAGIC && u32_at(header, 8) == VERSION && xxh3_64(&header[..32]) == u64_at(header, 32);
-        let found = Self { id: u64_at(header, 16), salt: u64_at(header, 24) };
-        (is_whole && found.id == id).then_some(found)
+
+        let is_known_format = header[field::MAGIC] == MAGIC && u32_at(header, field::VERSION.start) == VERSION;
+        let is_intact = xxh3_64(&header[..field::CHECKSUM.start]) == u64_at(header, field::CHECKSUM.start);
+        let is_this_segment = u64_at(header, field::ID.start) == id;
+        if !is_known_format || !is_intact || !is_this_segment {
+            return None;
+        }
+
+        Some(Self { id, salt: u64_at(header, field::SALT.start) })
     }
 }
 
+/// Returns the path of segment `id` in `dir`.
 pub(super) fn path(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("{id:016x}.{EXTENSION}"))
 }
 
-/// Returns the numbers of the segments in `dir`, in ascending order.
+/// Returns the ids of the segments in `dir`, in ascending order.
 ///
 /// # Errors
 /// The directory cannot be read or contains another kind of file.
@@ -73,13 +97,25 @@ pub(super) fn list(dir: &Path) -> io::Result<Vec<u64>> {
     let mut ids = Vec::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        let stem = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
-        let id = u64::from_str_radix(stem, 16).ok().filter(|_| path.extension().is_some_and(|it| it == EXTENSION));
-        let unknown = || format!("{} is not a file of the commit log", path.display());
-        ids.push(id.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, unknown()))?);
+        let Some(id) = id_of(&path) else {
+            let reason = format!("{} is not a file of the commit log", path.display());
+            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+        };
+        ids.push(id);
     }
+
     ids.sort_unstable();
     Ok(ids)
+}
+
+/// Returns the id in the name of a segment, or `None` if this is not such a name.
+fn id_of(path: &Path) -> Option<u64> {
+    if path.extension()? != EXTENSION {
+        return None;
+    }
+
+    let digits = path.file_stem()?.to_str()?;
+    u64::from_str_radix(digits, 16).ok()
 }
 
 /// A segment that can take records. Its name and header are on disk.
@@ -89,15 +125,18 @@ pub(super) struct Segment {
     pub(super) file: Arc<File>,
 }
 
-/// A segment that is being prepared. A new file is filled with zeros before use, because overwriting changes no metadata,
-/// which makes `fdatasync` cheaper. It may be used before all of it is filled. Its file is removed if it never becomes a
+/// A segment that is being prepared.
+///
+/// A new file is filled with zeros before use. Overwriting them changes no file metadata, which makes `fdatasync`
+/// cheaper. The segment may be used before it is completely filled. Its file is removed if it never becomes a
 /// [`Segment`].
 #[derive(Debug)]
 pub(super) struct NewSegment {
     /// `None` after it became a [`Segment`].
     segment: Option<Segment>,
     path: PathBuf,
-    written: u64,
+    /// The length of the file so far.
+    file_bytes: u64,
     /// True if the name and the header are on disk.
     is_durable: bool,
 }
@@ -108,51 +147,67 @@ impl NewSegment {
     /// # Errors
     /// The disk returned an error.
     pub(super) fn create(dir: &Path, id: u64) -> io::Result<Self> {
-        let (header, path) = (Header::new(id)?, path(dir, id));
+        let header = Header::new(id)?;
+        let path = path(dir, id);
         let file = File::options().read(true).write(true).create_new(true).open(&path)?;
+
+        // From here on, an error drops `new`, which removes the file.
         let segment = Segment { header, file: Arc::new(file) };
-        let new = Self { segment: Some(segment), path, written: RECORDS_START, is_durable: false };
+        let new = Self { segment: Some(segment), path, file_bytes: RECORDS_START, is_durable: false };
+
         new.file().write_all_at(&header.encode(), 0)?;
         Ok(new)
     }
 
-    /// Makes a segment of the file `spare`, which was one in `dir` before. The order of the steps leaves no moment at which
-    /// a crash finds a name in `dir` with the header of another segment. That would count as damage.
+    /// Turns the file `spare`, which used to be a segment in `dir`, into segment `id`.
+    ///
+    /// A start reports damage if a file in `dir` has the header of another segment. The order of the steps ensures that
+    /// no crash leaves such a file.
     ///
     /// # Errors
     /// The disk returned an error. The caller removes `spare`.
     pub(super) fn reuse(dir: &Path, id: u64, spare: &Path) -> io::Result<Self> {
-        let (header, path) = (Header::new(id)?, path(dir, id));
+        let header = Header::new(id)?;
+        let path = path(dir, id);
         let file = File::options().read(true).write(true).open(spare)?;
-        let written = file.metadata()?.len().max(RECORDS_START);
-        // The old name must be gone for good before the header changes, and the header on disk before the new name.
+        let file_bytes = file.metadata()?.len().max(RECORDS_START);
+
+        // The file's old name in `dir` must be durably gone before the header changes.
         sync_dir(dir)?;
         file.write_all_at(&header.encode(), 0)?;
+
+        // The new header must be on disk before the file gets its new name.
         sync_and_uncache(&file)?;
         fs::rename(spare, &path)?;
+
         let segment = Segment { header, file: Arc::new(file) };
-        Ok(Self { segment: Some(segment), path, written, is_durable: false })
+        Ok(Self { segment: Some(segment), path, file_bytes, is_durable: false })
     }
 
     fn file(&self) -> &File {
         &self.segment.as_ref().expect("invariant: only `begin` takes the segment").file
     }
 
-    /// Writes the next part of the zeros, up to `bytes` in all. Returns true if more is left. Each part is synced
-    /// separately. Otherwise a sync of the log might have to wait for all data that the file system holds back.
+    /// Takes one step towards a file of `target_bytes`, by appending zeros. Returns true if it must be called again.
+    /// The last step makes the name and the header durable.
     ///
     /// # Errors
     /// The disk returned an error.
-    pub(super) fn prepare(&mut self, dir: &Path, bytes: u64) -> io::Result<bool> {
-        let len = bytes.saturating_sub(self.written).min(ZEROS_BYTES);
-        if len == 0 {
+    pub(super) fn prepare(&mut self, dir: &Path, target_bytes: u64) -> io::Result<bool> {
+        let missing_bytes = target_bytes.saturating_sub(self.file_bytes);
+        if missing_bytes == 0 {
             self.make_durable(dir)?;
             return Ok(false);
         }
-        let zeros = vec![0; usize::try_from(len).expect("invariant: `ZEROS_BYTES` is small")];
-        self.file().write_all_at(&zeros, self.written)?;
+
+        let step_bytes = missing_bytes.min(ZEROS_BYTES);
+        let zeros = vec![0; usize::try_from(step_bytes).expect("invariant: `ZEROS_BYTES` is small")];
+        self.file().write_all_at(&zeros, self.file_bytes)?;
+
+        // Each step is synced separately. Otherwise a sync of the log might have to wait for all the data that the file
+        // system has held back.
         sync_and_uncache(self.file())?;
-        self.written += len;
+        self.file_bytes += step_bytes;
         Ok(true)
     }
 
@@ -175,9 +230,11 @@ impl NewSegment {
     }
 }
 
-/// Syncs a file that records will overwrite, and drops it from the page cache. Linux caches a large write in large folios,
-/// and a small write dirties a whole folio. Each sync of the log would then count as up to a megabyte of writes, for as long
-/// as the file is reused. Records end on a page boundary, so the dropped pages are never read back.
+/// Syncs a file that records will overwrite, and drops it from the page cache.
+///
+/// Linux caches a large write in large *folios* (runs of pages), and a small write dirties a whole folio. If the file
+/// stayed in the cache, each sync of the log would count as up to a megabyte of writes, for as long as the file is
+/// reused. Writes of records end on a page boundary, so the dropped pages are never read back.
 fn sync_and_uncache(file: &File) -> io::Result<()> {
     file.sync_data()?;
     rondo_platform::drop_cached_pages(file);

@@ -1,5 +1,10 @@
-//! Coordination of the writer and the background threads. A counter under a mutex ensures that no wake-up is missed,
-//! and every wait has a timeout.
+//! Lets the writer thread and the background threads, which flush memtables and merge tables, wait for each other.
+//!
+//! A background thread sleeps in [`Signal::wait_for_work`] until another thread calls [`Signal::request`]. It reports
+//! the start and the end of each step of its work. When the background threads are too far behind, the writer sleeps in
+//! [`Signal::wait_for_room`], and learns from those reports whether the work is progressing, has failed or hangs.
+//!
+//! Requests are counted under a mutex, so that no wake-up is missed. Every wait also has a timeout.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -12,14 +17,18 @@ use crate::{EngineError, Keyspace};
 /// The kinds of background work. Each kind fails and recovers independently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BackgroundWork {
+    /// Writes full memtables to tables.
     Flush,
+    /// Merges tables into deeper levels.
     Merge(Keyspace),
+    /// Rewrites tables to free the space of replaced and removed rows.
     Reclaim(Keyspace),
 }
 
 impl BackgroundWork {
     const KINDS: usize = 1 + 2 * Keyspace::ALL.len();
 
+    /// Returns a distinct number below [`KINDS`](Self::KINDS) for each kind.
     fn index(self) -> usize {
         match self {
             Self::Flush => 0,
@@ -33,17 +42,23 @@ impl BackgroundWork {
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A waiting writer checks for room this often.
 const WRITER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// Factor by which the stall limit grows while background work is running.
+/// While a step of background work is running, the writer waits this many times as long before it ends the process.
 const BUSY_FACTOR: u32 = 10;
 
+/// The progress of the background work. It is printed in the message with which a stalled engine ends the process.
 #[derive(Debug, Default)]
 struct State {
+    /// How often the background threads have been asked to look for work.
     requests: u64,
+    /// The number of steps that have succeeded.
     finished: u64,
+    /// For each kind of work, whether a step is running.
     busy: [bool; BackgroundWork::KINDS],
+    /// For each kind of work, the error of its last step.
     failures: [Option<EngineError>; BackgroundWork::KINDS],
 }
 
+/// The meeting point of the writer and the background threads.
 #[derive(Debug, Default)]
 pub(super) struct Signal {
     state: Mutex<State>,
@@ -67,12 +82,14 @@ impl Signal {
         self.changed.notify_all();
     }
 
-    /// Waits for a request later than `seen`, for at most a second. Returns true if the thread must end.
+    /// Waits for a new request, for at most a second. `seen` is the number of requests that the calling thread knows
+    /// of, and is updated. Returns true if the thread must end.
     pub(super) fn wait_for_work(&self, seen: &mut u64) -> bool {
         let mut state = self.state.lock();
         if state.requests == *seen && !self.is_stopping() {
             self.changed.wait_for(&mut state, CHECK_INTERVAL);
         }
+
         *seen = state.requests;
         self.is_stopping()
     }
@@ -96,6 +113,7 @@ impl Signal {
         }
         state.failures[work.index()] = failure;
         drop(state);
+
         self.changed.notify_all();
     }
 
@@ -109,8 +127,11 @@ impl Signal {
         self.state.lock().failures.iter().flatten().next().cloned()
     }
 
-    /// Waits until `blocked_by` returns `None`. Returns the time waited. Ends the process if no background work
-    /// finishes for longer than `limit`.
+    /// Makes the writer wait until `blocked_by`, which names the work that it needs, returns `None`. Returns the time
+    /// waited.
+    ///
+    /// Ends the process if no background work finishes within `limit`, or [`BUSY_FACTOR`] times as long while a step is
+    /// running. The cluster recovers from a node that is down, but not from one that hangs.
     ///
     /// # Errors
     /// The failure of the work that `blocked_by` returned.
@@ -120,20 +141,31 @@ impl Signal {
         blocked_by: impl Fn() -> Option<BackgroundWork>,
     ) -> Result<Duration, EngineError> {
         let started = Instant::now();
-        let (mut moved, mut finished) = (started, None);
+        let mut last_progress = started;
+        let mut finished_seen = None;
+
         loop {
             let Some(work) = blocked_by() else { return Ok(started.elapsed()) };
+
             let mut state = self.state.lock();
             if let Some(failure) = &state.failures[work.index()] {
                 return Err(failure.clone());
             }
-            if finished != Some(state.finished) {
-                (moved, finished) = (Instant::now(), Some(state.finished));
+
+            // Any step that succeeds counts as progress, whatever its kind.
+            if finished_seen != Some(state.finished) {
+                last_progress = Instant::now();
+                finished_seen = Some(state.finished);
             }
-            let factor = if state.busy.contains(&true) { BUSY_FACTOR } else { 1 };
-            if moved.elapsed() > limit * factor {
-                end_process(&format!("writes waited {:?} for flushes and compactions: {state:?}", moved.elapsed()));
+
+            let is_step_running = state.busy.contains(&true);
+            let stall_limit = if is_step_running { limit * BUSY_FACTOR } else { limit };
+            if last_progress.elapsed() > stall_limit {
+                let waited = last_progress.elapsed();
+                end_process(&format!("writes waited {waited:?} for flushes and compactions: {state:?}"));
             }
+
+            // Wake the background threads, and wait for them.
             state.requests += 1;
             self.changed.notify_all();
             self.changed.wait_for(&mut state, WRITER_CHECK_INTERVAL);

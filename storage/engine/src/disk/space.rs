@@ -1,8 +1,18 @@
-//! The free space of the file system, and the batches that have claimed a part of it (E8).
+//! Decides whether the disk has room for a batch, before the engine accepts it (E8).
 //!
-//! A batch is written twice: to the log, and then to a table. The log gives its space back only after that. So a batch claims
-//! twice its size before it is accepted. Otherwise the log could take the room that the flush needs, and since only a flush
-//! lets deletes free anything, the disk would stay full for good.
+//! A batch is written twice: to the commit log, and then to a table. The log gives its space back only after that
+//! flush. So a batch *claims* twice its size. Otherwise the log could take the room that the flush needs, and since
+//! deletes free nothing until they are flushed, the disk would stay full for good.
+//!
+//! A claim goes through three stages:
+//! 1. The thread that submits the batch [claims](Space::claim) the space. It is subtracted from the last measurement of
+//!    the free space.
+//! 2. The writer [settles](Space::settle) the claim when the batch is in the log and a memtable, or has failed.
+//! 3. The next [measurement](Space::measure) sees what the batch has really used, and the claim no longer counts.
+//!
+//! How much space a batch must leave free depends on its [`Purpose`]. New values are refused first, so that deletes
+//! still fit. The *reserve* is the free space below which the store, the engine's caller, stops accepting values by
+//! itself.
 
 use std::path::{Path, PathBuf};
 
@@ -10,31 +20,47 @@ use parking_lot::Mutex;
 
 use crate::{Batch, EngineError, EngineOptions, Keyspace};
 
-/// The writer measures the free space again after it has written this part of a memtable.
+/// The writer measures the free space again whenever it has settled claims of a memtable's size divided by this.
 pub(super) const MEASUREMENTS_PER_MEMTABLE: u64 = 4;
-/// The log, a memtable and a table each need less than this for a row, beside its key and value.
+/// The log, a memtable and a table each need less than this for a row, in addition to its key and value.
 const ROW_OVERHEAD_BYTES: u64 = 128;
 /// A step of a merge needs room for this many tables.
 const WORKING_TABLES: u64 = 3;
-/// A batch of the node's own records up to this size is [`Purpose::Bookkeeping`].
+/// A batch up to this size that writes only the node's own metadata is [`Purpose::Bookkeeping`].
 const BOOKKEEPING_BYTES_MAX: u64 = 64 << 10;
 /// About what a delete claims.
 const DELETE_BYTES: u64 = 4 << 10;
 
-/// Returns the available and the total number of bytes, if the file system tells them.
-pub(super) fn of(dir: &Path) -> Option<(u64, u64)> {
-    let found = rustix::fs::statvfs(dir).ok().filter(|found| found.f_blocks > 0)?;
-    Some((found.f_bavail.saturating_mul(found.f_frsize), found.f_blocks.saturating_mul(found.f_frsize)))
+/// The size of a file system and its free space.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FileSystemSpace {
+    pub(super) available_bytes: u64,
+    pub(super) total_bytes: u64,
 }
 
-/// What a batch is for. That decides how much space it must leave.
+/// Returns the space of the file system that contains `dir`, or `None` if the file system does not report it.
+pub(super) fn of_file_system(dir: &Path) -> Option<FileSystemSpace> {
+    let statistics = rustix::fs::statvfs(dir).ok()?;
+    if statistics.f_blocks == 0 {
+        return None;
+    }
+
+    let block_bytes = statistics.f_frsize;
+    Some(FileSystemSpace {
+        available_bytes: statistics.f_bavail.saturating_mul(block_bytes),
+        total_bytes: statistics.f_blocks.saturating_mul(block_bytes),
+    })
+}
+
+/// What a batch is for, which decides how much space it must leave free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// New values, which leave the reserve to the others.
+    /// New values. They leave most of the reserve for the other purposes.
     Values,
-    /// Deletes, and whatever else may use the reserve.
+    /// Deletes, and whatever else may use the reserve. They leave room for a merge if they can.
     Upkeep,
-    /// Small records that mostly replace each other. Even reads need some, so only the file system refuses them.
+    /// Small metadata rows that mostly replace each other. Even reads need to write some, so the engine always accepts
+    /// them, and only the file system can refuse them.
     Bookkeeping,
 }
 
@@ -47,9 +73,11 @@ pub(super) struct Claim {
 }
 
 impl Claim {
-    /// `batch_bytes` is the size of the keys and values.
+    /// Returns the claim of a batch whose keys and values have `batch_bytes`. A small batch of metadata is
+    /// [`Purpose::Bookkeeping`], whatever `purpose` says.
     pub(super) fn new(batch: &Batch, batch_bytes: u64, purpose: Purpose) -> Self {
-        let bytes = 2 * (batch_bytes + batch.len() as u64 * ROW_OVERHEAD_BYTES);
+        let stored_bytes = batch_bytes + batch.len() as u64 * ROW_OVERHEAD_BYTES;
+        let bytes = 2 * stored_bytes;
 
         let is_metadata = batch.iter().all(|write| write.keyspace == Keyspace::Meta);
         if is_metadata && batch_bytes <= BOOKKEEPING_BYTES_MAX {
@@ -60,6 +88,7 @@ impl Claim {
     }
 }
 
+/// The engine's account of its disk space, shared by all threads.
 #[derive(Debug)]
 pub(super) struct Space {
     dir: PathBuf,
@@ -68,6 +97,7 @@ pub(super) struct Space {
 
 impl Space {
     pub(super) fn new(dir: &Path, options: &EngineOptions) -> Self {
+        // A flush writes tables as large as the memtables.
         let table_bytes = options.table_bytes.max(options.memtable_bytes);
         Self { dir: dir.to_owned(), ledger: Mutex::new(Ledger { table_bytes, ..Ledger::default() }) }
     }
@@ -77,75 +107,87 @@ impl Space {
         self.ledger.lock().reserve_bytes = bytes;
     }
 
-    /// Takes the space for a batch, or fails with [`EngineError::DiskFull`]. The caller must [`settle`](Self::settle) it.
+    /// Takes the space for a batch, or fails with [`EngineError::DiskFull`]. The caller must [`settle`](Self::settle)
+    /// it.
     pub(super) fn claim(&self, claim: Claim) -> Result<(), EngineError> {
         self.ledger.lock().claim(claim)
     }
 
-    /// Notes that batches with claims of this size have failed, or are in the log and a memtable. The next measurement sees
-    /// what they have really taken.
+    /// Notes that batches with claims of this size have failed, or are in the log and a memtable. The next measurement
+    /// sees what they have really taken.
     pub(super) fn settle(&self, claimed_bytes: u64) {
         self.ledger.lock().settled_total += claimed_bytes;
     }
 
-    /// Asks the file system.
+    /// Asks the file system for its free space, and bases later decisions on the result. `memtable_bytes` returns the
+    /// size of all memtables, which their flush will need on the disk.
     pub(super) fn measure(&self, memtable_bytes: impl FnOnce() -> u64) -> Room {
-        // A batch moves from the queue to a memtable, and from there to a table. In this order, one that moves meanwhile
-        // counts twice. In any other, it could be missed.
+        // A batch moves from the queue to a memtable, and from there to a table. The three places are read in that
+        // order, so a batch that moves meanwhile counts twice. In any other order, it could be missed.
         let settled_total = self.ledger.lock().settled_total;
         let memtable_bytes = memtable_bytes();
-        let available = of(&self.dir).map_or(u64::MAX, |(available, _)| available);
+        let available = of_file_system(&self.dir).map_or(u64::MAX, |space| space.available_bytes);
 
         let mut ledger = self.ledger.lock();
         ledger.note(Measurement { settled_total, memtable_bytes, available });
         Room { available, spare: ledger.spare(), reserve: ledger.reserve_bytes }
     }
 
-    /// Notes whether the memtables are larger than the free space. Call it only while no flush runs, because a running one
-    /// has already taken a part of what it needs.
+    /// Notes whether the memtables were larger than the free space at the last measurement. Call this only while no
+    /// flush runs, because a running flush has already taken a part of the space that it needs.
     pub(super) fn check_overdraft(&self) {
         let mut ledger = self.ledger.lock();
         ledger.is_overdrawn = ledger.measured.available < ledger.measured.memtable_bytes;
     }
 
-    /// True if no new value fits.
+    /// True if not even a small new value fits.
     pub(super) fn is_short(&self) -> bool {
-        let ledger = self.ledger.lock();
-        !ledger.fits(Claim { purpose: Purpose::Values, bytes: DELETE_BYTES })
+        let small_value = Claim { purpose: Purpose::Values, bytes: DELETE_BYTES };
+        !self.ledger.lock().fits(small_value)
     }
 
+    /// True if a delete would be accepted.
     pub(super) fn has_room_for_deletes(&self) -> bool {
+        let delete = Claim { purpose: Purpose::Upkeep, bytes: DELETE_BYTES };
         let ledger = self.ledger.lock();
-        ledger.fits(Claim { purpose: Purpose::Upkeep, bytes: DELETE_BYTES }) || ledger.fits_last_half(DELETE_BYTES)
+        ledger.fits(delete) || ledger.fits_last_half(delete.bytes)
     }
 }
 
+/// What [`Space::measure`] has found, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Measurement {
-    /// The claims that it accounts for.
+    /// The sum of the claims that were settled before the measurement. The other two fields include their batches.
     settled_total: u64,
     memtable_bytes: u64,
+    /// The free space of the file system.
     available: u64,
 }
 
-/// Totals are in bytes, and count from the start of the engine.
+/// The last measurement and the claims, from which the free space is estimated. All numbers are in bytes.
 #[derive(Debug, Default)]
 struct Ledger {
+    /// The size of a full table.
     table_bytes: u64,
     reserve_bytes: u64,
+    /// The sum of all claims since the start of the engine.
     claimed_total: u64,
+    /// The part of `claimed_total` that has been settled.
     settled_total: u64,
     measured: Measurement,
-    /// The memtables do not fit. Only another program or an earlier release can have caused that.
+    /// True if the memtables do not fit on the disk. Claims prevent that, so the cause is another program that has
+    /// filled the disk, or an earlier release.
     is_overdrawn: bool,
-    /// What [`fits_last_half`](Self::fits_last_half) has admitted since there last was room for values.
+    /// The claims that only [`fits_last_half`](Self::fits_last_half) has admitted, since there was last room for
+    /// values.
     last_half_bytes: u64,
 }
 
 impl Ledger {
     fn claim(&mut self, claim: Claim) -> Result<(), EngineError> {
         if !self.fits(claim) {
-            if claim.purpose != Purpose::Upkeep || !self.fits_last_half(claim.bytes) {
+            let may_use_last_half = claim.purpose == Purpose::Upkeep && self.fits_last_half(claim.bytes);
+            if !may_use_last_half {
                 return Err(EngineError::DiskFull);
             }
             self.last_half_bytes += claim.bytes;
@@ -155,6 +197,7 @@ impl Ledger {
         Ok(())
     }
 
+    /// True if the claim leaves as much space free as its purpose requires.
     fn fits(&self, claim: Claim) -> bool {
         let kept_free = match claim.purpose {
             Purpose::Values => self.kept_from_values(),
@@ -164,20 +207,30 @@ impl Ledger {
         self.spare() >= kept_free.saturating_add(claim.bytes)
     }
 
-    /// The caller stops values at the reserve. Those that are under way by then may take a quarter of it. However small the
-    /// reserve is, some room stays for deletes.
+    /// Returns the space that new values must leave free.
     fn kept_from_values(&self) -> u64 {
-        (self.reserve_bytes / 4 * 3).max((WORKING_TABLES + 1) * self.table_bytes)
+        // The store stops accepting values at the reserve. The values that are under way by then may take a quarter of
+        // it.
+        let most_of_the_reserve = self.reserve_bytes / 4 * 3;
+
+        // However small the reserve is, a merge must fit, and one table's worth of room stays for deletes.
+        let for_merges_and_deletes = (WORKING_TABLES + 1) * self.table_bytes;
+
+        most_of_the_reserve.max(for_merges_and_deletes)
     }
 
-    /// On a disk that is too full even for merges, only deletes can help. They may take about half of what is left: as much as
-    /// still remains afterwards. The rest is for the rewrites that free their space.
+    /// The exception for a disk that is too full even for merges, where only deletes can help.
+    ///
+    /// Deletes may take about half of the remaining space: they are admitted until they have taken as much as is still
+    /// left. The other half is for rewriting the tables, which is what frees the space of the deleted rows.
     fn fits_last_half(&self, bytes: u64) -> bool {
-        // Deleting the keys that are in the memtables makes their flush smaller, so it need not wait until that flush fits.
+        // If the memtables do not fit, no space is set aside for them here. Deleting their keys makes the flush
+        // smaller, so deletes need not wait until the flush fits.
         let left = if self.is_overdrawn { self.unclaimed() } else { self.spare() };
         self.last_half_bytes + bytes <= left
     }
 
+    /// Records a measurement. If values fit again, the next shortage starts with a new allowance for deletes.
     fn note(&mut self, measured: Measurement) {
         self.measured = measured;
         if self.spare() >= self.kept_from_values() {
@@ -185,30 +238,34 @@ impl Ledger {
         }
     }
 
-    /// The free bytes without the claims that the measurement has not seen.
+    /// Returns the free bytes, minus the claims of the batches that the last measurement does not include.
     fn unclaimed(&self) -> u64 {
-        self.measured.available.saturating_sub(self.claimed_total - self.measured.settled_total)
+        let unmeasured_claims = self.claimed_total - self.measured.settled_total;
+        self.measured.available.saturating_sub(unmeasured_claims)
     }
 
-    /// The bytes that stay free if all accepted batches are written to the log and to tables.
+    /// Returns the bytes that stay free if all accepted batches are written to the log and to tables.
     fn spare(&self) -> u64 {
         self.unclaimed().saturating_sub(self.measured.memtable_bytes)
     }
 }
 
-/// A measurement, in bytes.
+/// The disk space in bytes, as the background threads need it to plan their work.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Room {
+    /// The free space of the file system.
     pub(super) available: u64,
-    /// What the accepted batches leave of that.
+    /// The part of `available` that stays free when all accepted batches are written.
     pub(super) spare: u64,
     pub(super) reserve: u64,
 }
 
 impl Room {
-    /// Returns the bytes that may be used without coming near the reserve. Writes begin again at 5/4 of it.
+    /// Returns the bytes that may be used without coming near the reserve. A store that has stopped accepting values
+    /// resumes only when 5/4 of the reserve is free, so this leaves 3/2 of it.
     pub(super) fn ample(self) -> u64 {
-        self.available.saturating_sub(self.reserve.saturating_add(self.reserve / 2))
+        let kept_free = self.reserve.saturating_add(self.reserve / 2);
+        self.available.saturating_sub(kept_free)
     }
 }
 

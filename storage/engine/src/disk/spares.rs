@@ -1,8 +1,12 @@
-//! Files of log segments whose batches are all in tables. They become segments again, which saves filling new files with
-//! zeros.
+//! Keeps old files of the commit log for reuse.
 //!
-//! They wait outside the log's directory, and get their next header there. So each name in the log has one header for
-//! its whole life, and a start never reads a spare. Earlier releases do not either.
+//! The log is a sequence of files, the *segments*. Syncs are cheaper in a file whose blocks already exist, so a new
+//! file is first filled with zeros. Reusing an old file saves that work. When all batches of a segment are in tables,
+//! the flush thread therefore keeps its file as a *spare*, and the log takes a spare when it needs another segment.
+//! [`Demand`] estimates how many spares are worth keeping.
+//!
+//! Spares wait in their own directory, and get their new header there. So each name in the log's directory has one
+//! header for its whole life, and a start never reads a spare, not even the start of an earlier release.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -20,9 +24,10 @@ const DIR: &str = "spare";
 const NEEDED_WITHIN: Duration = Duration::from_secs(60);
 /// The current rate is the average over this time, so a short pause removes no spares.
 const RATE_WINDOW: Duration = Duration::from_secs(5);
-/// Minimum time between two samples, which limits their number.
+/// Minimum time between two samples of the rate, which limits the number of samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The spare files of one engine.
 #[derive(Debug)]
 pub(super) struct Spares {
     dir: PathBuf,
@@ -31,21 +36,28 @@ pub(super) struct Spares {
 
 #[derive(Debug, Default)]
 struct SpareFiles {
-    /// The numbers that the files had in the log.
+    /// The ids that the files had as segments. They are still named after them.
     ids: Vec<u64>,
-    /// Files with lower numbers have records that must be erased.
+    /// Files with lower ids are not kept, because an [erasure](crate::Engine::erase) must get rid of their records.
     kept_from: u64,
 }
 
 impl Spares {
-    /// Removes the spares of an earlier process. Its renames may not be on disk, so they may still be in the log too.
+    /// Starts without spares, and removes those of an earlier process. The renames that took them out of the log may
+    /// not be on disk, so they may still be part of the log too.
     pub(super) fn open(engine_dir: &Path) -> Self {
         let dir = engine_dir.join(DIR);
+
         match segment::list(&dir) {
-            Ok(ids) => ids.into_iter().for_each(|id| remove(&segment::path(&dir, id))),
+            Ok(ids) => {
+                for id in ids {
+                    remove(&segment::path(&dir, id));
+                }
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => tracing::warn!(%error, "the spare commit log segments cannot be listed"),
         }
+
         Self { dir, files: Mutex::default() }
     }
 
@@ -53,7 +65,7 @@ impl Spares {
         &self.dir
     }
 
-    /// Removes the spares with lower numbers, now and whenever such a segment is retired.
+    /// Removes the spares with ids below `first`. Segments with such ids that are retired later are removed too.
     pub(super) fn keep_only_from(&self, first: u64) {
         let mut files = self.files.lock();
         files.kept_from = first;
@@ -68,10 +80,10 @@ impl Spares {
     /// Takes a segment out of the log. Its file is kept if it can serve as a segment of `segment_bytes`.
     pub(super) fn retire(&self, log_dir: &Path, id: u64, segment_bytes: u64) {
         let path = segment::path(log_dir, id);
-        // A file with a second name is part of a checkpoint, which must not change.
+
+        // A file with a second hard link is part of a checkpoint, which must not change.
         let is_reusable = fs::metadata(&path).is_ok_and(|file| file.nlink() == 1 && file.len() <= segment_bytes);
-        let set_aside = || fs::create_dir_all(&self.dir).and_then(|()| fs::rename(&path, segment::path(&self.dir, id)));
-        if !is_reusable || set_aside().is_err() {
+        if !is_reusable || self.move_here(&path, id).is_err() {
             remove(&path);
             return;
         }
@@ -82,7 +94,14 @@ impl Spares {
             return;
         }
         drop(files);
+
         remove(&segment::path(&self.dir, id));
+    }
+
+    /// Moves the file of segment `id` from `path` into the directory of the spares.
+    fn move_here(&self, path: &Path, id: u64) -> io::Result<()> {
+        fs::create_dir_all(&self.dir)?;
+        fs::rename(path, segment::path(&self.dir, id))
     }
 
     /// Returns the path of a spare. The caller must reuse or [`remove`] the file.
@@ -97,9 +116,15 @@ impl Spares {
         }
     }
 
+    /// Takes a spare if there are more than `count`.
     fn take_above(&self, count: u64) -> Option<PathBuf> {
-        let ids = &mut self.files.lock().ids;
-        if ids.len() as u64 > count { ids.pop().map(|id| segment::path(&self.dir, id)) } else { None }
+        let mut files = self.files.lock();
+        if files.ids.len() as u64 <= count {
+            return None;
+        }
+
+        let id = files.ids.pop()?;
+        Some(segment::path(&self.dir, id))
     }
 }
 
@@ -110,14 +135,17 @@ pub(super) fn remove(path: &Path) {
     }
 }
 
-/// Predicts how much the log will soon write. It goes by bytes, because a node is rarely without any writes: reaping, the
-/// renewals of a lock or one slow client would take hours to fill a segment.
+/// Predicts how many bytes the log will soon write, from its recent rate.
+///
+/// Checking whether the node writes at all would not be enough, because a node is rarely without any writes. But
+/// reaping, the renewals of a lock or one slow client would take hours to fill a segment.
 #[derive(Debug)]
 pub(super) struct Demand {
     /// Oldest first, and never empty. Only the first can be older than [`RATE_WINDOW`].
     samples: VecDeque<Sample>,
 }
 
+/// The bytes that had been logged since the start, at one moment.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     logged_bytes: u64,
@@ -129,17 +157,23 @@ impl Demand {
         Self { samples: VecDeque::from([Sample { logged_bytes: 0, at: now }]) }
     }
 
-    /// Takes the bytes logged since the start, and returns those to expect within [`NEEDED_WITHIN`].
+    /// Takes the bytes logged since the start, and returns the bytes to expect within [`NEEDED_WITHIN`].
     pub(super) fn update(&mut self, logged_bytes: u64, now: Instant) -> u64 {
-        if self.samples.back().is_some_and(|newest| now - newest.at >= SAMPLE_INTERVAL) {
+        let is_sample_due = self.samples.back().is_some_and(|newest| now - newest.at >= SAMPLE_INTERVAL);
+        if is_sample_due {
             self.samples.push_back(Sample { logged_bytes, at: now });
         }
+
+        // The oldest sample is dropped only if the others still cover the whole window.
         while self.samples.get(1).is_some_and(|second| now - second.at >= RATE_WINDOW) {
             self.samples.pop_front();
         }
+
         let oldest = self.samples[0];
-        let elapsed = (now - oldest.at).max(RATE_WINDOW);
-        ((logged_bytes - oldest.logged_bytes) as f64 * NEEDED_WITHIN.div_duration_f64(elapsed)) as u64
+        let window = (now - oldest.at).max(RATE_WINDOW);
+        let bytes_in_window = logged_bytes - oldest.logged_bytes;
+        let windows_ahead = NEEDED_WITHIN.div_duration_f64(window);
+        (bytes_in_window as f64 * windows_ahead) as u64
     }
 }
 

@@ -1,7 +1,14 @@
-//! Asks the disk for many rows at once, before a loop reads them one by one.
+//! Asks the disk for many rows at once, before a loop reads them one by one. The loop then finds them in the page
+//! cache, and does not wait for the disk once for each row. Scans, the replay at a start, the background threads and
+//! [`Engine::prefetch`](crate::Engine::prefetch) use this.
 //!
-//! A lookup needs up to four blocks, and each one tells where the next is: a part of the index, the block with the row, a part
-//! of a value table's index, and the large value. So each of these steps is taken for all keys before the next one.
+//! A lookup reads up to four blocks, and each one tells where the next is:
+//! 1. a part of the table's index;
+//! 2. the block with the row. For a large value, the row has only a *reference* into a separate *value table*;
+//! 3. a part of the value table's index;
+//! 4. the large value.
+//!
+//! The blocks of one key cannot be requested together, so each step is taken for all keys before the next step.
 //!
 //! Errors are ignored here. The read that follows meets them again, and reports them.
 
@@ -18,31 +25,35 @@ use crate::disk::values::{Reference, Values};
 
 /// The most reads that one caller has in progress. More would delay the reads of clients, which share the disk's queue.
 const READS_AT_ONCE: usize = 128;
-/// The most bytes of large values that one call loads. On a small node, more could leave the page cache before they are read.
+/// The most bytes of large values that one call loads. On a small node, more could leave the page cache before they are
+/// read.
 const VALUE_BYTES_MAX: usize = 8 << 20;
 
-/// A key, and the table that probably has it.
+/// The table that probably has a key, and that key.
 type Lookup<'a> = (&'a Table, &'a [u8]);
 
-/// Loads the rows of these keys into the page cache. The last reads may still be in progress when it returns.
+/// Loads the rows of these keys into the page cache, and the large values for which `needs_value` is true. The last
+/// reads may still be in progress when it returns.
 pub(in crate::disk) fn prefetch(levels: &Levels, values: &Values, keys: &[&[u8]], needs_value: NeedsValue) {
     let mut bytes_left = VALUE_BYTES_MAX;
     let mut last_requested: Option<TableBlock<'_>> = None;
 
-    for keys in keys.chunks(READS_AT_ONCE) {
-        // Disks answer roughly in order, so the earlier reads are done when the last one is.
+    for chunk in keys.chunks(READS_AT_ONCE) {
+        // Wait for the previous chunk. Disks respond roughly in order, so its earlier reads are done when its last one
+        // is.
         if let Some((table, block)) = last_requested {
             table.wait_for(block);
         }
 
-        let lookups: Vec<Lookup<'_>> = keys.iter().filter_map(|key| Some((levels.likely_table(key)?, *key))).collect();
+        let lookups: Vec<Lookup<'_>> = chunk.iter().filter_map(|key| Some((levels.likely_table(key)?, *key))).collect();
         last_requested = request_blocks(blocks_of(&lookups));
 
         if values.tables.is_empty() {
             continue;
         }
 
-        let rows: Vec<Row> = keys.iter().filter_map(|key| levels.get(key, IoMode::Blocking).ok()?).collect();
+        // Only the rows tell where their large values are, so they have to be read now.
+        let rows: Vec<Row> = chunk.iter().filter_map(|key| levels.get(key, IoMode::Blocking).ok()?).collect();
         last_requested = request_values(values, &rows, needs_value, &mut bytes_left);
     }
 }
@@ -53,10 +64,11 @@ pub(in crate::disk) fn prefetch_rows<'k>(levels: &Levels, keys: impl IntoIterato
     prefetch(levels, &Values::default(), &keys, |_| false);
 }
 
-/// Returns the block of each key. Waits for the parts of the indexes.
+/// Returns the block that has each key. This needs parts of the tables' indexes: it requests the missing ones together,
+/// and waits for them.
 fn blocks_of<'a>(lookups: &[(&'a Table, &[u8])]) -> Vec<TableBlock<'a>> {
-    let parts = lookups.iter().filter_map(|&(table, key)| Some((table, table.missing_index_part(key)?)));
-    request_blocks(parts.collect());
+    let index_parts = lookups.iter().filter_map(|&(table, key)| Some((table, table.missing_index_part(key)?)));
+    request_blocks(index_parts.collect());
 
     lookups.iter().filter_map(|&(table, key)| Some((table, table.block_of(key)?))).collect()
 }
@@ -73,14 +85,22 @@ fn request_values<'a, 'r>(
 
     for row in rows {
         let Ok(Some((reference, summary))) = Reference::of(row) else { continue };
-        let Some(table) = values.table_of(reference).filter(|_| needs_value(&summary)) else { continue };
-        let Some(left) = bytes_left.checked_sub(reference.place.len as usize) else { break };
-        *bytes_left = left;
+        let Some(table) = values.table_of(reference) else { continue };
+        if !needs_value(&summary) {
+            continue;
+        }
 
+        let value_bytes = reference.place.len as usize;
+        if value_bytes > *bytes_left {
+            break;
+        }
+        *bytes_left -= value_bytes;
+
+        // A reference names the table that the value was first written to, and the value's block in that table.
         if table.info.id == reference.origin {
             blocks.push((table, reference.place));
         } else {
-            // The value has been rewritten to another table, and only its index knows the place.
+            // The value has been rewritten to another table, and only that table's index knows its block.
             moved.push((table, &row.key[..]));
         }
     }
@@ -89,14 +109,16 @@ fn request_values<'a, 'r>(
     request_blocks(blocks)
 }
 
-/// The rows of a scan. Before it returns a reference, it asks the disk for that value and for those of the next rows.
+/// Wraps the rows of a scan. Before it returns a row with a reference, it asks the disk for that row's large value and
+/// for the large values of the next rows.
 pub(in crate::disk) struct PrefetchedValues<'a, I> {
     rows: I,
     values: &'a Values,
     /// Rows that were taken from `rows`, and whose values were requested.
     ahead: VecDeque<Result<Row, ReadError>>,
-    /// How many more rows and bytes the scan can use. Nothing beyond them is requested.
+    /// How many more rows the scan can return. No value beyond them is requested.
     rows_left: usize,
+    /// How many more bytes of values may be requested.
     bytes_left: usize,
 }
 
@@ -116,6 +138,7 @@ impl<I: Iterator<Item = Result<Row, ReadError>>> Iterator for PrefetchedValues<'
             None => self.read_next()?,
         };
 
+        // A removed row does not count towards the scan's limit.
         if next.as_ref().is_ok_and(|row| row.value.is_some()) {
             self.rows_left = self.rows_left.saturating_sub(1);
         }
@@ -124,17 +147,20 @@ impl<I: Iterator<Item = Result<Row, ReadError>>> Iterator for PrefetchedValues<'
 }
 
 impl<I: Iterator<Item = Result<Row, ReadError>>> PrefetchedValues<'_, I> {
+    /// Takes the next row from `rows`. If it has a reference, this also reads ahead and requests the values.
     fn read_next(&mut self) -> Option<Result<Row, ReadError>> {
         let next = self.rows.next()?;
-        if !next.as_ref().is_ok_and(|row| row.is_reference) {
+        let is_reference = next.as_ref().is_ok_and(|row| row.is_reference);
+        if !is_reference {
             return Some(next);
         }
 
-        let further = self.rows_left.min(READS_AT_ONCE).saturating_sub(1);
-        self.ahead.extend(self.rows.by_ref().take(further));
+        // `next` is the first of the rows to request.
+        let rows_ahead = self.rows_left.min(READS_AT_ONCE).saturating_sub(1);
+        self.ahead.extend(self.rows.by_ref().take(rows_ahead));
 
-        let rows = next.iter().chain(self.ahead.iter().flatten());
-        request_values(self.values, rows, |_| true, &mut self.bytes_left);
+        let readable_rows = std::iter::once(&next).chain(&self.ahead).filter_map(|row| row.as_ref().ok());
+        request_values(self.values, readable_rows, |_| true, &mut self.bytes_left);
         Some(next)
     }
 }

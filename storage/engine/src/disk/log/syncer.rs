@@ -1,5 +1,7 @@
-//! The log syncer thread. It syncs writes that did not ask for an fsync within their interval, prepares the next log
-//! segment before it is needed, and detects when the engine is idle.
+//! The log syncer thread, which does the timed work around the commit log so that the writer thread does not have to:
+//! - It syncs writes with [`Durability::Interval`](crate::Durability::Interval) within `sync_interval_ms`.
+//! - It prepares the log's next file (*segment*) before the writer needs it.
+//! - It tells the writer when the engine is idle, and passes on other threads' requests for a flush.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -16,42 +18,41 @@ const IDLE_AFTER: Duration = Duration::from_secs(5);
 /// Delay before the next attempt after the disk refused a segment.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// Runs until the writer ends and drops the other end of `woken`.
-pub(in crate::disk) fn run(core: &Core, woken: &Receiver<()>, writer: &Sender<Command>) {
-    let mut syncer =
-        LogSyncer { core, behind_since: None, prepares: true, prepare_after: Instant::now(), idle: IdleTimer::new() };
+/// Runs until the writer ends and drops the sender of `wakeups`.
+pub(in crate::disk) fn run(core: &Core, wakeups: &Receiver<()>, writer: &Sender<Command>) {
+    let mut syncer = LogSyncer::new(core);
+
     loop {
-        match woken.recv_timeout(syncer.idle_for()) {
+        match wakeups.recv_timeout(syncer.time_to_sleep()) {
             Ok(()) | Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
         }
-        if core.syncer_has_work.load(Ordering::SeqCst) {
-            syncer.behind_since.get_or_insert_with(Instant::now);
-        }
-        if syncer.sync_is_due() {
-            syncer.behind_since = None;
-            // Reset before the sync, so that a later write sets it again.
-            core.syncer_has_work.store(false, Ordering::SeqCst);
-            core.log.sync();
-        }
-        syncer.prepare_next();
+
+        syncer.sync_if_due();
+        syncer.prepare_next_segment();
         syncer.check_idle(writer);
-        if core.wants_flush.swap(false, Ordering::Relaxed) {
-            // If the queue is full, the reclaimer asks again later.
-            let _ = writer.try_send(Command::Flush);
-        }
-        if core.wants_smaller_flush.swap(false, Ordering::Relaxed) {
-            // The flush thread asks again too.
-            let _ = writer.try_send(Command::ShrinkFlush);
-        }
+        forward_flush_requests(core, writer);
     }
 }
 
-/// The time since the last write.
+/// Passes requests for a flush to the writer. A request is dropped if the writer's queue is full. The background
+/// threads repeat theirs later.
+fn forward_flush_requests(core: &Core, writer: &Sender<Command>) {
+    if core.wants_flush.swap(false, Ordering::Relaxed) {
+        let _ = writer.try_send(Command::Flush);
+    }
+    if core.wants_smaller_flush.swap(false, Ordering::Relaxed) {
+        let _ = writer.try_send(Command::ShrinkFlush);
+    }
+}
+
+/// Measures the time since the last write.
 struct IdleTimer {
+    /// The sequence number of the last batch that the syncer has noticed.
     published: u64,
+    /// When the syncer noticed that batch.
     since: Instant,
-    /// True if the writer was notified.
+    /// True if the writer has been told that nothing was written after that batch.
     is_notified: bool,
 }
 
@@ -63,48 +64,78 @@ impl IdleTimer {
 
 struct LogSyncer<'a> {
     core: &'a Core,
-    behind_since: Option<Instant>,
-    /// True while the next segment is not ready.
-    prepares: bool,
+    /// When the syncer learnt of the oldest write that it has not synced yet.
+    unsynced_since: Option<Instant>,
+    /// True while more steps are needed to prepare the next segment.
+    is_preparing: bool,
+    /// No segment is prepared before this time. A failure moves it into the future.
     prepare_after: Instant,
     idle: IdleTimer,
 }
 
-impl LogSyncer<'_> {
-    fn interval(&self) -> Duration {
+impl<'a> LogSyncer<'a> {
+    fn new(core: &'a Core) -> Self {
+        Self { core, unsynced_since: None, is_preparing: true, prepare_after: Instant::now(), idle: IdleTimer::new() }
+    }
+
+    fn sync_interval(&self) -> Duration {
         Duration::from_millis(self.core.options.sync_interval_ms)
     }
 
-    fn idle_for(&self) -> Duration {
-        if self.prepares {
+    /// Returns how long the thread may sleep if nothing wakes it.
+    fn time_to_sleep(&self) -> Duration {
+        if self.is_preparing {
             return Duration::ZERO;
         }
-        self.behind_since
-            .map_or(CHECK_INTERVAL, |since| CHECK_INTERVAL.min(self.interval().saturating_sub(since.elapsed())))
+        let Some(unsynced_since) = self.unsynced_since else { return CHECK_INTERVAL };
+
+        let until_sync = self.sync_interval().saturating_sub(unsynced_since.elapsed());
+        until_sync.min(CHECK_INTERVAL)
     }
 
-    fn sync_is_due(&self) -> bool {
-        self.behind_since.is_some_and(|since| since.elapsed() >= self.interval())
+    /// Syncs the log if a write has waited for the whole sync interval.
+    fn sync_if_due(&mut self) {
+        if self.core.syncer_has_work.load(Ordering::SeqCst) {
+            self.unsynced_since.get_or_insert_with(Instant::now);
+        }
+
+        let is_due = self.unsynced_since.is_some_and(|since| since.elapsed() >= self.sync_interval());
+        if !is_due {
+            return;
+        }
+
+        // The flag is cleared before the sync, so that a write which the sync does not cover sets it again.
+        self.unsynced_since = None;
+        self.core.syncer_has_work.store(false, Ordering::SeqCst);
+        self.core.log.sync();
     }
 
+    /// Takes one step in preparing the next segment, unless the segment is ready.
+    fn prepare_next_segment(&mut self) {
+        if Instant::now() < self.prepare_after {
+            return;
+        }
+
+        match self.core.log.prepare_next() {
+            Ok(has_more) => self.is_preparing = has_more,
+            Err(error) => {
+                tracing::warn!(%error, "cannot prepare the next commit log segment; the writer will create it");
+                self.prepare_after = Instant::now() + RETRY_AFTER;
+                self.is_preparing = false;
+            }
+        }
+    }
+
+    /// Tells the writer, once, that nothing has been written for [`IDLE_AFTER`].
     fn check_idle(&mut self, writer: &Sender<Command>) {
         let published = self.core.published.load(Ordering::Relaxed);
         if published != self.idle.published {
             self.idle = IdleTimer { published, since: Instant::now(), is_notified: false };
-        } else if !self.idle.is_notified && self.idle.since.elapsed() >= IDLE_AFTER {
-            self.idle.is_notified = writer.try_send(Command::Idle).is_ok();
-        }
-    }
-
-    /// Prepares the next part of the next segment, unless the segment is ready.
-    fn prepare_next(&mut self) {
-        if Instant::now() < self.prepare_after {
             return;
         }
-        self.prepares = self.core.log.prepare_next().unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot prepare the next commit log segment; the writer will create it");
-            self.prepare_after = Instant::now() + RETRY_AFTER;
-            false
-        });
+
+        if !self.idle.is_notified && self.idle.since.elapsed() >= IDLE_AFTER {
+            self.idle.is_notified = writer.try_send(Command::Idle).is_ok();
+        }
     }
 }

@@ -1,4 +1,15 @@
-//! How batches and other commands enter the writer's queue.
+//! How batches and other commands enter the queue of the writer thread. This code runs on the caller's thread.
+//!
+//! Submitting a batch never blocks (E5). The batch is refused at once if the engine is closed, if a write has failed
+//! since the batch was built, if the queue is full, or if the disk has no room for it.
+//!
+//! Closing the engine must not strand a command:
+//! 1. A caller finds the engine open.
+//! 2. Another thread closes the engine, and queues [`Command::Close`].
+//! 3. The caller queues its command behind `Close`, so it would never get a response.
+//!
+//! A caller therefore holds an [`EnteringGuard`] from before step 1 until its command is queued, and `close` waits
+//! until no such guard is left.
 
 use std::sync::atomic::Ordering;
 
@@ -10,41 +21,51 @@ use crate::disk::core::Core;
 use crate::{Engine, EngineError};
 
 impl DiskEngine {
-    /// Registers a command that is about to enter the queue. `close` waits for it.
-    fn enter(&self) -> Result<QueueEntry<'_>, EngineError> {
+    /// Announces a command that is about to enter the queue, and checks that the engine is open.
+    fn enter(&self) -> Result<EnteringGuard<'_>, EngineError> {
         self.core.entering.fetch_add(1, Ordering::SeqCst);
-        let entry = QueueEntry(&self.core);
-        self.check_open().map(|()| entry)
+        let entering = EnteringGuard(&self.core);
+
+        self.check_open()?;
+        Ok(entering)
     }
 
+    /// Queues a command, and waits for its result. Unlike a batch, a command waits for room in the queue.
     pub(in crate::disk) fn ask_writer<T>(&self, command: impl FnOnce(Reply<T>) -> Command) -> Result<T, EngineError> {
-        let entry = self.enter()?;
-        let (reply, answer) = bounded(1);
+        let entering = self.enter()?;
+        let (reply, response) = bounded(1);
         self.queue.send(command(reply)).map_err(|_| EngineError::Closed)?;
-        drop(entry);
-        answer.recv().map_err(|_| EngineError::Closed)?
+        drop(entering);
+
+        response.recv().map_err(|_| EngineError::Closed)?
     }
 
-    /// Reserves space in the queue for a batch. Fails if there is not enough. Half of the queue is enough for any batch,
-    /// or a large row would have to wait until no client writes.
-    fn reserve(&self, bytes: u64) -> Result<(), EngineError> {
-        let before = self.core.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
+    /// Counts a batch towards the queue's limit on bytes. Fails if it does not fit.
+    fn reserve_queue_bytes(&self, bytes: u64) -> Result<(), EngineError> {
+        let queued_before = self.core.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         let bytes_max = self.core.options.queue_bytes;
-        if before + bytes.min(bytes_max / 2) > bytes_max {
+
+        // A queue that is half empty takes any batch. Otherwise a large row would have to wait until no client writes.
+        let needed_bytes = bytes.min(bytes_max / 2);
+        if queued_before + needed_bytes > bytes_max {
             self.core.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             return Err(EngineError::Busy);
         }
         Ok(())
     }
 
+    /// Queues a batch, or refuses it without waiting.
     pub(in crate::disk) fn enqueue(&self, pending: QueuedBatch) -> Result<(), EngineError> {
-        let (_entry, bytes) = (self.enter()?, pending.bytes);
+        let _entering = self.enter()?;
+        let bytes = pending.bytes;
         tracing::trace!(target: "rondo::step", "queue {bytes} bytes for the writer");
+
+        // A batch that was built before a write failure may depend on the failed write (E6).
         if pending.generation != self.generation() {
             return Err(crate::stale());
         }
-        self.reserve(bytes)?;
 
+        self.reserve_queue_bytes(bytes)?;
         let queued = self.send_with_claim(pending);
         if queued.is_err() {
             self.core.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -52,11 +73,14 @@ impl DiskEngine {
         queued
     }
 
+    /// Claims the disk space that a batch needs (E8), and sends the batch to the writer.
     fn send_with_claim(&self, pending: QueuedBatch) -> Result<(), EngineError> {
         let claim = pending.claim;
         self.core.space.claim(claim)?;
 
         let Err(refused) = self.queue.try_send(Command::Batch(pending)) else { return Ok(()) };
+
+        // The writer will not see this batch, so its claim has to be given back here.
         self.core.space.settle(claim.bytes);
         match refused {
             TrySendError::Full(_) => Err(EngineError::Busy),
@@ -65,10 +89,10 @@ impl DiskEngine {
     }
 }
 
-/// A command that is about to enter the queue.
-struct QueueEntry<'a>(&'a Core);
+/// Counts one command in [`Core::entering`] until it is dropped.
+struct EnteringGuard<'a>(&'a Core);
 
-impl Drop for QueueEntry<'_> {
+impl Drop for EnteringGuard<'_> {
     fn drop(&mut self) {
         self.0.entering.fetch_sub(1, Ordering::SeqCst);
     }

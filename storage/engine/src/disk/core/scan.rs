@@ -1,0 +1,130 @@
+//! Reads one page of a key range, for the scan methods of [`Engine`](crate::Engine).
+//!
+//! A scan takes a [`Snapshot`], so that the whole page shows one published state, and merges the rows of all memtables
+//! and tables in key order.
+//!
+//! A removed row stays in the tables as a marker until they are merged, and a scan has to step over it. In
+//! [`Keyspace::Names`], which serves listings, scans therefore remember long runs of removed rows as [`Gap`]s. A later
+//! scan that runs into a gap continues on its far side.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{Core, Snapshot};
+use crate::disk::contents::PrefetchedValues;
+use crate::disk::gaps::{Gap, GapFinder};
+use crate::disk::row::IoMode;
+use crate::{EngineError, Keyspace, Order, ScanPart, Scanned};
+
+/// A scan ends at the first of these limits.
+#[derive(Clone, Copy)]
+pub(in crate::disk) struct ScanLimits {
+    /// The number of rows returned.
+    pub(in crate::disk) rows: usize,
+    /// The size of the values returned.
+    pub(in crate::disk) bytes: usize,
+    /// The number of rows examined, including removed ones. This limit is checked only at removed rows.
+    pub(in crate::disk) examined: usize,
+}
+
+impl ScanLimits {
+    /// True if a page of this many rows and bytes is complete.
+    fn is_page_full(self, rows: usize, bytes: usize) -> bool {
+        rows == self.rows || bytes >= self.bytes
+    }
+}
+
+impl Core {
+    /// Returns the first rows with `from <= key < to`, in `order`. Without `to`, the range has no upper end.
+    pub(in crate::disk) fn scan(
+        &self,
+        keyspace: Keyspace,
+        from: &[u8],
+        to: Option<&[u8]>,
+        order: Order,
+        limits: ScanLimits,
+    ) -> Result<ScanPart, EngineError> {
+        let mut page = ScanPart::default();
+        let mut page_bytes = 0;
+        let (mut gap_finder, (snapshot, contents)) = GapFinder::begin(&self.gaps, || Snapshot::take(self, keyspace));
+
+        // Each pass of this loop reads until it runs into a known gap. The next pass begins behind that gap.
+        let mut reached_gap: Option<Arc<Gap>> = None;
+        loop {
+            let skipped_gap = reached_gap.take();
+            let (from, to) = match (&skipped_gap, order) {
+                (None, _) => (from, to),
+                (Some(gap), Order::Ascending) => (&gap.to[..], to),
+                (Some(gap), Order::Descending) => (from, Some(&gap.from[..])),
+            };
+            if limits.rows == 0 || is_empty_range(from, to) {
+                return Ok(page);
+            }
+
+            let rows = contents.scan(keyspace, from, to, order, snapshot.number);
+            let mut rows = PrefetchedValues::new(rows, &contents.values, limits);
+
+            while reached_gap.is_none() {
+                let Some(row) = rows.next() else { return Ok(page) };
+                let row = row?;
+                page.examined += 1;
+
+                let key = row.key.clone();
+                let value = contents.values.read(row, IoMode::Blocking)?;
+                if keyspace == Keyspace::Names {
+                    let is_removed = value.is_none();
+                    reached_gap = gap_finder.meet(&key, is_removed);
+                }
+
+                if let Some(value) = value {
+                    page_bytes += value.len();
+                    page.rows.push((key, value));
+                    if limits.is_page_full(page.rows.len(), page_bytes) {
+                        return Ok(page);
+                    }
+                } else if page.examined >= limits.examined {
+                    page.stopped_at = Some(key);
+                    return Ok(page);
+                }
+            }
+        }
+    }
+
+    /// Like an ascending [`scan`](Self::scan) of the objects, but returns the summary of a large value instead of
+    /// reading the value.
+    pub(in crate::disk) fn scan_summaries(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        limits: ScanLimits,
+    ) -> Result<Vec<(Bytes, Scanned)>, EngineError> {
+        let mut page = Vec::new();
+        let mut page_bytes = 0;
+        if limits.rows == 0 || is_empty_range(from, to) {
+            return Ok(page);
+        }
+
+        let (snapshot, contents) = Snapshot::take(self, Keyspace::Objects);
+        for row in contents.scan(Keyspace::Objects, from, to, Order::Ascending, snapshot.number) {
+            let row = row?;
+            let key = row.key.clone();
+            let Some(scanned) = contents.values.summary(row, IoMode::Blocking)? else {
+                // The row was removed.
+                continue;
+            };
+
+            let (Scanned::Value(bytes) | Scanned::Summary(bytes)) = &scanned;
+            page_bytes += bytes.len();
+            page.push((key, scanned));
+            if limits.is_page_full(page.len(), page_bytes) {
+                break;
+            }
+        }
+        Ok(page)
+    }
+}
+
+fn is_empty_range(from: &[u8], to: Option<&[u8]>) -> bool {
+    to.is_some_and(|to| to <= from)
+}

@@ -1,0 +1,134 @@
+//! Decides when the writer thread hands its memtables to the flush, and when it has to wait for the background threads.
+//!
+//! The writer inserts rows into the *active* set of memtables, which has one memtable for each keyspace. A *rotation*
+//! starts a new, empty set, and the old set then waits for the flush thread to write it to tables. If flushes or merges
+//! fall behind, the writer first pauses before each group of batches, and finally waits for them.
+//!
+//! Rows that are copied from other nodes may bypass the commit log. Only a flush makes these *copies* durable.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::Writer;
+use crate::EngineError;
+use crate::disk::core::{Core, WAITING_MAX};
+use crate::disk::signal::BackgroundWork;
+
+/// Maximum number of memtable sets that wait for the flush while copies bypass the log. It is lower than usual, because
+/// the next logged write has to wait until all of them are flushed.
+const COPIES_WAITING_MAX: usize = 2;
+
+impl Writer {
+    /// Makes room for the next group. Rotates the memtables if they are due for a flush, and pauses or waits if the
+    /// background threads are behind.
+    pub(super) fn make_room(&mut self) -> Result<(), EngineError> {
+        if !self.is_flush_due() {
+            self.pause_if_merges_are_behind();
+            return Ok(());
+        }
+
+        let waited = self.wait_while(Core::blocked_by)?;
+        self.count_stall(waited);
+        self.rotate_memtables();
+        Ok(())
+    }
+
+    fn is_flush_due(&self) -> bool {
+        let options = &self.core.options;
+
+        // If the same keys are written again and again, the log grows although the memtables do not.
+        let logged_bytes = self.core.log.bytes_total.load(Ordering::Relaxed) - self.logged_before_active;
+        let is_log_long = logged_bytes >= options.log_bytes_max / 2;
+
+        self.active.bytes() >= options.memtable_bytes || is_log_long
+    }
+
+    fn pause_if_merges_are_behind(&self) {
+        let pause = self.core.pause();
+        if !pause.is_zero() {
+            std::thread::sleep(pause);
+            self.count_stall(pause);
+        }
+    }
+
+    /// Like [`make_room`](Self::make_room), but lets only [`COPIES_WAITING_MAX`] sets wait for the flush.
+    pub(super) fn make_room_for_copies(&mut self) -> Result<(), EngineError> {
+        if self.active.bytes() >= self.core.options.memtable_bytes {
+            self.wait_while(|core| flush_if_waiting(core, COPIES_WAITING_MAX))?;
+        }
+        self.make_room()
+    }
+
+    /// Flushes the copies that have bypassed the log, if there are any, and waits until they are in tables.
+    pub(super) fn flush_copies(&mut self) -> Result<(), EngineError> {
+        let published = self.published();
+        let has_unlogged_batches = self.log.last() < published;
+        if !has_unlogged_batches {
+            return Ok(());
+        }
+
+        let waited_for_room = self.wait_while(Core::blocked_by)?;
+        self.rotate_memtables();
+
+        let waited_for_flush = self.wait_while(|core| flush_if_waiting(core, 1))?;
+        self.count_stall(waited_for_room + waited_for_flush);
+
+        self.log.skip_to(published);
+        Ok(())
+    }
+
+    /// Waits for as long as `blocked_by` returns some background work. Returns the time waited, or the error of that
+    /// work.
+    pub(super) fn wait_while(&self, blocked_by: fn(&Core) -> Option<BackgroundWork>) -> Result<Duration, EngineError> {
+        let limit = Duration::from_millis(self.core.options.stall_limit_ms);
+        self.core.signal.wait_for_room(limit, || blocked_by(&self.core))
+    }
+
+    fn count_stall(&self, waited: Duration) {
+        let micros = u64::try_from(waited.as_micros()).unwrap_or(u64::MAX);
+        self.core.counters.stall_us.fetch_add(micros, Ordering::Relaxed);
+    }
+
+    /// Hands the active memtables to the flush thread and starts new ones, unless they are empty.
+    pub(super) fn rotate_memtables(&mut self) {
+        if self.active.is_empty() {
+            return;
+        }
+
+        // The engine's user may add a row that is flushed with these memtables (see `FlushObserver`).
+        let published = self.published();
+        if let Some(observer) = self.core.observer.get()
+            && let Some(row) = observer.closed(published)
+        {
+            let snapshots = self.core.snapshots.lock();
+            let keyspace_snapshots = &snapshots[row.keyspace as usize];
+            self.active.insert(published, row, keyspace_snapshots);
+        }
+
+        self.active = self.core.catalogue.rotate();
+        self.logged_before_active = self.core.log.bytes_total.load(Ordering::Relaxed);
+        self.core.signal.request();
+    }
+
+    /// Starts a flush if the active memtables have at least `bytes_min`, unless the writer would have to wait for room.
+    pub(super) fn flush_if_at_least(&mut self, bytes_min: u64) {
+        if self.active.bytes() >= bytes_min && self.core.blocked_by().is_none() {
+            self.rotate_memtables();
+        }
+    }
+
+    /// Adds the active memtables to a flush that does not fit on the disk, because their rows make it smaller. This may
+    /// exceed [`WAITING_MAX`] by one set.
+    pub(super) fn rotate_beyond_limit(&mut self) {
+        let waiting_sets = self.core.catalogue.now().waiting().len();
+        if waiting_sets <= WAITING_MAX {
+            self.rotate_memtables();
+        }
+    }
+}
+
+/// Names the flush as the work to wait for, if at least `sets_min` sets of memtables wait for it.
+fn flush_if_waiting(core: &Core, sets_min: usize) -> Option<BackgroundWork> {
+    let waiting_sets = core.catalogue.now().waiting().len();
+    if waiting_sets >= sets_min { Some(BackgroundWork::Flush) } else { None }
+}
