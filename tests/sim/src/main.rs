@@ -61,7 +61,7 @@ fn measure(nodes: usize, partitions: Option<u16>) -> bool {
 fn one(setup: Setup) -> bool {
     let report = run(setup.grouped_by_seed());
     report.lines.iter().for_each(|line| println!("{line}"));
-    println!("{:?}\n{:?}\nhash {:016x}", report.setup, report.happened, report.hash);
+    println!("{:?}\n{:?}\nhash {:016x} digest {:016x}", report.setup, report.happened, report.hash, report.digest);
     let holds = report.violations.is_empty();
     println!("{}", if holds { "every invariant holds".into() } else { report.complaint() });
     holds

@@ -65,6 +65,9 @@ pub struct Report {
     pub happened: BTreeMap<&'static str, u64>,
     /// Hash of all events.
     pub hash: u64,
+    /// A hash of the bytes of all messages and responses, which shows whether a refactoring has changed any. It differs between
+    /// runs of one seed if a node reports on its real data directory, such as its path or its free space.
+    pub digest: u64,
     /// Number of events in the hash.
     pub events: u64,
     /// The events as text, if they were requested.
@@ -110,6 +113,7 @@ fn run_with(setup: Setup, live: impl AsyncFnOnce(&mut World)) -> Report {
         violations: history.violations,
         happened: history.happened,
         hash: trace.hash,
+        digest: trace.digest,
         events: trace.events,
         lines: trace.lines,
     }

@@ -69,7 +69,7 @@ impl World {
             move |world, response| {
                 // The date comes from the real clock.
                 let headers = Vec::from_iter(response.headers.iter().filter(|(name, _)| *name != "date"));
-                world.trace.content(world.now, node, (response.status, headers, &response.body));
+                world.trace.content((response.status, headers, &response.body));
 
                 then(world, response);
             },

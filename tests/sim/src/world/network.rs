@@ -123,10 +123,11 @@ impl World {
         let Connection { client, server, session } = connection;
         let Some(session) = session.upgrade() else { return };
         let (from, to) = (client.node, server.node);
+        self.trace.note(self.now, from, body.len() as u64);
 
         // The nonces of a handshake are not drawn from the seed, so its bytes differ in every run.
         let is_seeded = !route.ends_with("hello") && !route.ends_with("proof");
-        self.trace.content(self.now, from, is_seeded.then_some(&body));
+        self.trace.content(is_seeded.then_some(&body));
 
         self.traffic.messages += 1;
         self.traffic.with_operations += u64::from(route.ends_with("ops"));
@@ -156,7 +157,7 @@ impl World {
         };
         self.transmit(from, to, extra, move |_| {
             server.call(answering, move |world, (response, respond)| {
-                world.trace.content(world.now, to, is_seeded.then_some(&response));
+                world.trace.content(is_seeded.then_some(&response));
                 let bytes = response.as_ref().map_or(0, |(_, body)| body.len());
                 if world.is_too_large(to, from, bytes) {
                     return;

@@ -14,6 +14,7 @@ use crate::world::facts::Logged;
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
     pub(crate) hash: u64,
+    pub(crate) digest: u64,
     pub(crate) events: u64,
     pub(crate) lines: Vec<String>,
     is_readable: bool,
@@ -32,16 +33,16 @@ impl Trace {
         }
     }
 
-    /// Adds a message or a response to the hash, so that two runs differ if any of their bytes do.
-    pub(crate) fn content(&mut self, at: At, node: usize, content: impl Hash) {
+    /// Adds a message or a response to the digest.
+    pub(crate) fn content(&mut self, content: impl Hash) {
         let mut hasher = DefaultHasher::new();
         content.hash(&mut hasher);
 
-        self.note(at, node, hasher.finish());
+        self.digest = Random::nth(self.digest, hasher.finish());
     }
 
     /// Adds an event to the hash only.
-    fn note(&mut self, at: At, node: usize, number: u64) {
+    pub(crate) fn note(&mut self, at: At, node: usize, number: u64) {
         self.events += 1;
         self.hash = [at.as_millis() as u64, node as u64, number].into_iter().fold(self.hash, Random::nth);
     }
