@@ -1,7 +1,11 @@
-//! Turns the changes that a client has missed into events, so that each event is progress.
+//! Turns the changes that a client has missed into events, such that every event moves the client's position forward.
 //!
-//! A write is due once enough replicas have reported it. But its event takes the turn of its first report. The client can then
-//! go on after that report, and never waits for an event that is behind the one at which it broke off.
+//! Each replica *reports* a write separately, under its own *stamp*. The event is *due* once enough replicas have
+//! reported the write that reads show it (`keys.rs`). But it is sent in the *turn* of the write's first report, and
+//! holds up all later events until then. So a client can resume just after that report, and never needs an event that
+//! lies behind the point at which it disconnected.
+//!
+//! Changes on different disks can have the same stamp. They are *tied*, and are ordered by their keys.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -17,6 +21,9 @@ use super::{KeyStates, WatchEvent};
 pub const CATCH_UP_BYTES: usize = 4 << 20;
 /// Size of a remembered change without its key and its object.
 const CHANGE_BYTES: usize = 1_200;
+/// The memory that a remembered change is assumed to take for each byte of its key, and of its encoded object.
+const BYTES_PER_KEY_BYTE: usize = 5;
+const BYTES_PER_OBJECT_BYTE: usize = 4;
 
 /// Which writes of a key get an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,125 +33,183 @@ pub(super) enum Reporting {
     LatestState,
 }
 
+/// The changes that have been read for one client, but have not become events yet.
 pub(super) struct Backlog {
     reporting: Reporting,
-    /// Where the client goes on.
+    /// Where the client resumes.
     start: Point,
     keys: KeyStates,
     changes_max: usize,
     /// The changes that have not had their turn, each with the point before it, in order.
     queue: VecDeque<(Point, Change)>,
-    /// The states that are due and wait for their turn, oldest first.
+    /// For each key, the states that are due and wait for their turn, oldest first.
     due: HashMap<String, Vec<Object>>,
 }
 
 impl Backlog {
     pub(super) fn new(reporting: Reporting, start: Point) -> Self {
         let changes_max = CATCH_UP_BYTES / CHANGE_BYTES;
-        let (keys, queue, due) = (KeyStates::new(changes_max), VecDeque::new(), HashMap::new());
-        Self { reporting, start, keys, changes_max, queue, due }
+        Self {
+            reporting,
+            start,
+            keys: KeyStates::new(changes_max),
+            changes_max,
+            queue: VecDeque::new(),
+            due: HashMap::new(),
+        }
     }
 
-    /// Adds changes that are sorted by their stamps.
-    pub(super) fn add(&mut self, changes: &[(NodeId, Change)], evaluate: VisibilityCheck<'_>) {
-        self.fit_to(changes);
-        for tie in changes.chunk_by(|(_, one), (_, next)| one.stamp == next.stamp) {
-            let subjects = BTreeSet::from_iter(tie.iter().map(|(_, change)| (&change.key, change.expired_us)));
-            for (node, change) in tie {
+    /// Adds changes that are sorted by their stamps, each with the node that has reported it.
+    pub(super) fn add(&mut self, changes: &[(NodeId, Change)], visibility_of: VisibilityCheck<'_>) {
+        self.fit_limit_to(changes);
+
+        for tied in changes.chunk_by(|(_, one), (_, next)| one.stamp == next.stamp) {
+            // Reports of the same key from several nodes share one index, but an expiry has its own.
+            let subjects = BTreeSet::from_iter(tied.iter().map(|(_, change)| (&change.key, change.expired_us)));
+
+            for (node, change) in tied {
                 let index = subjects.range(..(&change.key, change.expired_us)).count();
-                if !self.start.skips(change.stamp, index, subjects.len()) {
-                    self.keys.add(*node, change, Arrival { at_us: change.stamp, id: 0 }, evaluate);
-                    self.queue.push_back((Point::before(change.stamp, index, subjects.len()), change.clone()));
+                if self.start.skips(change.stamp, index, subjects.len()) {
+                    continue;
                 }
+
+                // The stamps serve as the clock by which a write waits for further reports.
+                self.keys.add(*node, change, Arrival { at_us: change.stamp, id: 0 }, visibility_of);
+                let before = Point::before(change.stamp, index, subjects.len());
+                self.queue.push_back((before, change.clone()));
             }
         }
-        // A member that is back brings earlier changes.
+
+        // A member that is back can bring changes that are earlier than those in the queue.
         self.queue.make_contiguous().sort_by_key(|(before, _)| *before);
     }
 
-    /// Remembers fewer changes if they are large.
-    fn fit_to(&mut self, changes: &[(NodeId, Change)]) {
-        let sizes = changes.iter().map(|(_, change)| CHANGE_BYTES + 5 * change.key.len() + 4 * change.object.len());
-        if let Some(bytes) = sizes.sum::<usize>().checked_div(changes.len()) {
-            self.changes_max = (CATCH_UP_BYTES / bytes).max(1);
-            self.keys.set_max(self.changes_max);
-            self.keys.expiries.keep_last(self.changes_max);
+    /// Sets the number of remembered changes so that changes of this size fit into [`CATCH_UP_BYTES`].
+    fn fit_limit_to(&mut self, changes: &[(NodeId, Change)]) {
+        if changes.is_empty() {
+            return;
         }
+
+        let total_bytes: usize = changes.iter().map(|(_, change)| remembered_bytes(change)).sum();
+        let mean_bytes = total_bytes / changes.len();
+
+        self.changes_max = (CATCH_UP_BYTES / mean_bytes).max(1);
+        self.keys.set_max(self.changes_max);
+        self.keys.expiries.keep_last(self.changes_max);
     }
 
-    /// Takes out the events that are due at this time, each with the point from which a client goes on after it. No point is
-    /// beyond `read_upto`. The events have no id yet.
+    /// Takes out the events that are due at this time, each with the point from which a client resumes after it. No
+    /// point is beyond `read_upto`. The events have no id yet.
     pub(super) fn events(&mut self, now_us: u64, read_upto: u64) -> Vec<(WatchEvent, Point)> {
-        // A write that reads do not show yet holds up all that follow, but only as many as can be remembered.
-        let now_us = if self.queue.len() > 2 * self.changes_max { u64::MAX } else { now_us };
+        // A write that reads do not show yet holds up all that follow. If they become too many, all are made due.
+        let is_overfull = self.queue.len() > 2 * self.changes_max;
+        let now_us = if is_overfull { u64::MAX } else { now_us };
         for (key, object) in self.keys.events(now_us) {
             self.due.entry(key).or_default().push(object);
         }
+
         let mut events: Vec<(WatchEvent, Point)> = Vec::new();
         while let Some((before, change)) = self.queue.pop_front() {
             // No id lies between two writes of a key with the same stamp, so they get one event, once both are due.
-            let mut tied = self.queue.iter().take_while(|(next, _)| *next == before);
-            let has_duplicate = tied.any(|(_, other)| other.key == change.key && other.object != change.object);
-            let reporting = if has_duplicate { Reporting::LatestState } else { self.reporting };
-            let is_held = has_duplicate && change.expired_us.is_none() && self.keys.is_waiting(&change.key);
-            match if is_held { None } else { self.event_for(&change, reporting) } {
+            let event = if !self.has_tied_write(before, &change) {
+                self.event_for(&change, self.reporting)
+            } else if self.awaits_reports(&change) {
+                None
+            } else {
+                self.event_for(&change, Reporting::LatestState)
+            };
+
+            match event {
                 Some(event) => {
                     self.drop_same_reports(before, &change);
                     events.push((event, before));
                 }
-                None if change.expired_us.is_none() && self.keys.is_waiting(&change.key) => {
+                None if self.awaits_reports(&change) => {
                     self.queue.push_front((before, change));
                     break;
                 }
-                // An earlier event has covered it.
+                // An earlier event has covered this change.
                 None => {}
             }
+
+            // After the latest event, the client can resume behind everything that has left the queue so far.
             if let Some((_, point)) = events.last_mut() {
                 *point = self.point(read_upto);
             }
         }
+
         events
     }
 
-    /// Drops what other replicas have reported of this key at the same point. A client that has the event could not get past that
-    /// point while one of these reports stands for a later write.
+    /// Whether the change is a write, and reads can still miss a write of its key.
+    fn awaits_reports(&self, change: &Change) -> bool {
+        change.expired_us.is_none() && self.keys.is_waiting(&change.key)
+    }
+
+    /// Whether the queue has another state of the same key at the same point.
+    fn has_tied_write(&self, before: Point, change: &Change) -> bool {
+        let mut tied = self.queue.iter().take_while(|(point, _)| *point == before);
+        tied.any(|(_, other)| other.key == change.key && other.object != change.object)
+    }
+
+    /// Drops what other replicas have reported of this key at the same point. If one of these reports stood for a later
+    /// write, a client that has the event could otherwise not get past that point.
     fn drop_same_reports(&mut self, before: Point, change: &Change) {
-        let is_same = |(next, other): &(Point, Change)| {
-            *next == before && other.key == change.key && other.expired_us == change.expired_us
-        };
-        while self.queue.front().is_some_and(is_same) {
+        while let Some((point, other)) = self.queue.front() {
+            let is_same = *point == before && other.key == change.key && other.expired_us == change.expired_us;
+            if !is_same {
+                break;
+            }
             self.queue.pop_front();
         }
     }
 
+    /// The event for a change whose turn has come. `None` if it is not due yet, or an earlier event has covered it.
     fn event_for(&mut self, change: &Change, reporting: Reporting) -> Option<WatchEvent> {
         if change.expired_us.is_some() {
             return self.keys.expiries.event(0, change);
         }
-        let (due, reported) = (self.due.get_mut(&change.key)?, Object::decode(&change.object).ok()?);
-        let first = due.iter().position(|state| state.dominates(&reported))?;
-        let count = if reporting == Reporting::EachWrite { first + 1 } else { due.len() };
+
+        let due = self.due.get_mut(&change.key)?;
+        let reported = Object::decode(&change.object).ok()?;
+        let first_covering = due.iter().position(|state| state.dominates(&reported))?;
+
+        let count = match reporting {
+            Reporting::EachWrite => first_covering + 1,
+            Reporting::LatestState => due.len(),
+        };
         let mut object = Object::default();
-        due.drain(..count).for_each(|state| object.merge(state));
+        for state in due.drain(..count) {
+            object.merge(state);
+        }
+
         if due.is_empty() {
             self.due.remove(&change.key);
         }
         Some(WatchEvent::new(0, change.key.clone(), object))
     }
 
-    /// The point from which a client goes on that has all events so far.
+    /// The point from which a client resumes if it has all events so far.
     pub(super) fn point(&self, read_upto: u64) -> Point {
-        let read = Point::after(read_upto);
-        self.queue.front().map_or(read, |(before, _)| read.min(*before))
+        let end_of_read = Point::after(read_upto);
+        match self.queue.front() {
+            Some((before_next, _)) => end_of_read.min(*before_next),
+            None => end_of_read,
+        }
     }
 
-    /// What the client has got last.
+    /// Ends the backlog, and keeps only the memory of the client's last events.
     pub(super) fn into_sent(self) -> Sent {
         Sent { bytes_each: CATCH_UP_BYTES / self.changes_max, keys: self.keys }
     }
 }
 
-/// The last events of a client that has caught up. Live events may repeat them.
+/// Estimates the memory that a change takes while it is remembered.
+fn remembered_bytes(change: &Change) -> usize {
+    CHANGE_BYTES + BYTES_PER_KEY_BYTE * change.key.len() + BYTES_PER_OBJECT_BYTE * change.object.len()
+}
+
+/// The last events of a client that has caught up. They are kept to filter out the live events that repeat them.
 pub struct Sent {
     /// Their keys and states.
     pub keys: KeyStates,
@@ -152,7 +217,7 @@ pub struct Sent {
 }
 
 impl Sent {
-    /// About the memory that this takes.
+    /// An estimate of the memory that this takes.
     pub fn bytes(&self) -> usize {
         self.keys.remembered() * self.bytes_each
     }

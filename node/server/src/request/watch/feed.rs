@@ -1,7 +1,13 @@
-//! Buckets that keep their changes (docs/decisions/0092-changes-that-are-kept.md).
+//! Watches of buckets that have a change feed (docs/decisions/0092-changes-that-are-kept.md).
 //!
-//! Live events still come from the logs in memory. But the id follows a [`Reading`] of the members' disks, which also brings
-//! whatever the logs have lost. A client that comes back gets a reading of its own.
+//! In such a bucket, every replica records each change on its disk, under a *stamp* that is close to its wall clock.
+//! Live events still come from the members' logs in memory. But the id follows a [`FeedReader`] of their disks, which
+//! also brings whatever the logs have lost. A client that resumes gets a reader of its own (`feed/catch_up.rs`).
+//!
+//! A *period* is one uninterrupted run of a bucket's change feed. It is identified by the time at which it began, and
+//! ids are valid only within their period.
+//!
+//! This file serves pages of this node's own feed, and runs the reader that all live watchers of a bucket share.
 
 mod catch_up;
 mod coverage;
@@ -18,29 +24,29 @@ use rondo_storage::versions::Object;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use super::{ChangeLog, FAILED_PAUSE, KeyStates, Scope, WatchEvent, WatchRefused, WatchedBucket, Watches};
-use reading::{Reading, Round};
+use super::{CHANGES_MAX, ChangeLog, FAILED_PAUSE, KeyStates, Scope, WatchEvent, WatchRefused, WatchedBucket, Watches};
+use reading::{Changes, FeedReader, FeedRound};
 
-/// Pause between two readings of a watched bucket. In this time the logs report what the first one has found.
+/// Pause between two reads of a watched bucket's feed. In this time, the logs report what the first read has found.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Time limit until a watch has its first id. It outlasts a member that does not answer.
+/// Time limit until a watch has its first id. It outlasts a request to a member that does not respond.
 const BEGIN_MAX: Duration = Duration::from_secs(5);
-/// Time limit for a page on this node. The one that asks waits a little longer.
+/// Time limit for a page on this node. The node that requests the page waits a little longer.
 const PAGE_MAX: Duration = Duration::from_millis(2_500);
 /// Pause while a page waits for the writes in flight.
 const WRITES_PAUSE: Duration = Duration::from_millis(2);
-/// Maximum number of threads that read kept changes.
+/// Maximum number of threads that read the change feed.
 const READERS_MAX: usize = 4;
 
-/// How far the kept changes of a watched bucket were reported.
+/// How far the change feed of a watched bucket has been reported.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Progress {
-    /// The period in which they are kept.
+pub(super) struct FeedProgress {
+    /// When the period began.
     began_us: u64,
     pub(super) id: u64,
 }
 
-/// Permits to read the disk.
+/// Permits to read the change feed from this node's disk.
 pub(super) struct PageReaders(Arc<Semaphore>);
 
 impl Default for PageReaders {
@@ -50,118 +56,170 @@ impl Default for PageReaders {
 }
 
 impl PageReaders {
+    /// Calls `read` on another thread, which keeps its permit even if the caller gives up.
     async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> Option<T> + Send + 'static) -> Option<T> {
         let permit = self.0.clone().acquire_owned().await.ok()?;
-        spawn_blocking(move || (read(), permit).0).await.ok()?
+        let reading = spawn_blocking(move || {
+            let result = read();
+            drop(permit);
+            result
+        });
+        reading.await.ok()?
     }
 }
 
 impl ChangeLog {
-    /// Reads the kept changes of the keys with a prefix from this node's disk. `None` if that fails or takes too long.
-    pub(crate) async fn feed_page(&self, store: Arc<Store>, question: FeedRequest, prefix: &str) -> Option<FeedPage> {
-        let read = async {
-            let (promising, asked) = (store.clone(), question.clone());
-            let promise = self.feed_pages.run(move || promising.change_feed().promise(&asked).ok()).await?;
-            while !store.are_done(promise.earlier) {
-                sleep(WRITES_PAUSE).await;
-            }
-            self.feed_pages.run(move || store.change_feed().page(&question, promise).ok()).await
-        };
-        let mut page = timeout(PAGE_MAX, read).await.ok()??;
+    /// Reads a page of the change feed from this node's disk, for the keys with a prefix. Returns `None` if that fails
+    /// or takes too long.
+    pub(crate) async fn feed_page(&self, store: Arc<Store>, request: FeedRequest, prefix: &str) -> Option<FeedPage> {
+        let mut page = timeout(PAGE_MAX, self.read_feed_page(store, request)).await.ok()??;
         page.changes.retain(|change| change.key.starts_with(prefix));
-        // A summary would keep its whole block of the engine in memory.
-        page.changes.iter_mut().for_each(|change| change.summary = change.summary.to_vec().into());
+
+        // Each summary is copied, because it would keep its whole block of the engine in memory.
+        for change in &mut page.changes {
+            change.summary = change.summary.to_vec().into();
+        }
         Some(page)
+    }
+
+    /// No entry may appear later among the stamps that a page has covered (S11). So the store first promises to give
+    /// new writes higher stamps, and the page is read only after the writes in flight have ended.
+    async fn read_feed_page(&self, store: Arc<Store>, request: FeedRequest) -> Option<FeedPage> {
+        let promise = {
+            let store = store.clone();
+            let request = request.clone();
+            self.feed_pages.run(move || store.change_feed().promise(&request).ok()).await?
+        };
+
+        while !store.are_done(promise.earlier) {
+            sleep(WRITES_PAUSE).await;
+        }
+
+        self.feed_pages.run(move || store.change_feed().page(&request, promise).ok()).await
     }
 }
 
 impl Watches {
-    /// The period in which a bucket keeps its changes, if it does and the scope goes by them.
+    /// When the present period of the bucket's change feed began. `None` if there is no feed, or the scope ignores it.
     pub(super) fn period_of(&self, scope: &Scope) -> Option<u64> {
         let bucket = self.buckets.get(&scope.bucket);
-        bucket
-            .keep_changes
-            .filter(|_| !scope.is_provisional)
-            .map(|_| bucket.state.feed_start.unwrap_or_default().began_us)
+        if bucket.keep_changes.is_none() || scope.is_provisional {
+            return None;
+        }
+
+        Some(bucket.state.feed_start.unwrap_or_default().began_us)
     }
 
-    /// Waits until the ids of a watched bucket are of the kind that its properties demand.
+    /// Waits until the ids of a watched bucket are of the kind and period that its properties demand.
     pub(super) async fn until_feed_begins(&self, scope: &Scope, watched: &WatchedBucket) -> Result<(), WatchRefused> {
         let mut progress = watched.progress.subscribe();
         let begun = async {
             while watched.period() != self.period_of(scope) {
-                // The sender lives as long as the bucket.
+                // This cannot fail, because the sender lives as long as the bucket.
                 let _ = progress.changed().await;
             }
         };
+
         timeout(BEGIN_MAX, begun).await.map_err(|_| WatchRefused::Unreachable)
     }
 
-    /// Moves the id of a bucket while it is watched and keeps its changes.
+    /// Advances the id of a bucket whenever it has a change feed. This runs for as long as the bucket is watched.
     pub(super) async fn follow_feed(self: Arc<Self>, scope: Scope, watched: Weak<WatchedBucket>) {
-        let mut reading: Option<Reading> = None;
+        let mut reader: Option<FeedReader> = None;
+
         while let Some(watched) = watched.upgrade() {
+            // The period differs if the feed has been turned on or off, or has begun again.
             let period = self.period_of(&scope);
             if period != watched.period() {
-                reading = period.map(|began_us| Reading::new(self.clone(), scope.clone(), began_us));
-                if let Some(new) = &mut reading
-                    && new.begin_now().await.is_none()
-                {
-                    reading = None;
-                    sleep(FAILED_PAUSE).await;
-                } else {
-                    watched.begin_anew(reading.as_ref().map(Reading::progress));
-                }
+                reader = self.enter_period(&scope, &watched, period).await;
                 continue;
             }
-            let Some(reading) = &mut reading else {
+
+            let Some(reader) = &mut reader else {
                 sleep(INTERVAL).await;
                 continue;
             };
-            match reading.next().await {
-                Some(Round::Gap) => watched.begin_anew(Some(reading.progress())),
-                Some(Round::Changes { changes, has_more }) => {
+
+            match reader.next().await {
+                Some(FeedRound::Gap) => watched.begin_anew(Some(reader.progress())),
+                Some(FeedRound::Changes { changes, has_more }) => {
+                    // The pause lets the logs report these changes first, so that only what they have lost is left.
                     if !has_more {
-                        reading.forgive();
+                        reader.retry_silent_members();
                         sleep(INTERVAL).await;
                     }
-                    watched.take_feed(changes, reading.progress());
+                    watched.add_feed_changes(changes, reader.progress());
                 }
                 None => sleep(INTERVAL).await,
             }
         }
     }
+
+    /// Switches a watched bucket to the ids of a period, or with `None` to those of the logs. Returns the reader for
+    /// the period. If too few replicas respond, it pauses and leaves the bucket as it is, so the caller tries again.
+    async fn enter_period(
+        self: &Arc<Self>,
+        scope: &Scope,
+        watched: &WatchedBucket,
+        period: Option<u64>,
+    ) -> Option<FeedReader> {
+        let Some(began_us) = period else {
+            watched.begin_anew(None);
+            return None;
+        };
+
+        let mut reader = FeedReader::new(self.clone(), scope.clone(), began_us);
+        if reader.begin_now().await.is_none() {
+            sleep(FAILED_PAUSE).await;
+            return None;
+        }
+
+        watched.begin_anew(Some(reader.progress()));
+        Some(reader)
+    }
 }
 
 impl WatchedBucket {
+    /// The period to which the present ids belong.
     fn period(&self) -> Option<u64> {
         self.state.lock().feed.map(|feed| feed.began_us)
     }
 
-    /// Goes on with ids that say nothing of the earlier ones. For those that are watching, this is a gap.
-    fn begin_anew(&self, feed: Option<Progress>) {
+    /// Goes on with ids that are unrelated to the earlier ones. For the present watchers, this is a gap.
+    fn begin_anew(&self, feed: Option<FeedProgress>) {
         let mut state = self.state.lock();
-        (state.feed, state.keys) = (feed, KeyStates::new(super::CHANGES_MAX));
+        state.feed = feed;
+        state.keys = KeyStates::new(CHANGES_MAX);
         state.advance();
-        self.report(WatchEvent::new(state.id, String::new(), Object::default()));
+
+        self.report(WatchEvent::gap(state.id));
         self.progress.send_replace(());
     }
 
-    /// Reports the changes that the logs have not brought, and moves the id.
-    fn take_feed(&self, changes: reading::Changes, progress: Progress) {
-        let (mut state, mut unknown) = (self.state.lock(), BTreeMap::<&str, Object>::new());
-        for (node, change) in changes.iter().filter(|(_, change)| change.expired_us.is_none()) {
-            match Object::decode(&change.object) {
-                Ok(object) if !state.keys.knows(*node, &change.key, &object) => {
-                    unknown.entry(&change.key).or_default().merge(object);
-                }
-                _ => {}
+    /// Reports the changes that the logs have not brought, and advances the id.
+    fn add_feed_changes(&self, changes: Changes, progress: FeedProgress) {
+        let mut state = self.state.lock();
+        let id = state.id;
+
+        let mut unreported = BTreeMap::<&str, Object>::new();
+        for (node, change) in &changes {
+            if change.expired_us.is_none()
+                && let Ok(object) = Object::decode(&change.object)
+                && !state.keys.knows(*node, &change.key, &object)
+            {
+                unreported.entry(&change.key).or_default().merge(object);
             }
         }
-        let id = state.id;
-        let writes = unknown.into_iter().map(|(key, object)| WatchEvent::new(id, key.into(), object));
-        let expiries = changes.iter().filter_map(|(_, change)| state.keys.expiries.event(id, change));
-        writes.chain(expiries).for_each(|event| self.report(WatchEvent { is_from_feed: true, ..event }));
+
+        for (key, object) in unreported {
+            self.report(WatchEvent { is_from_feed: true, ..WatchEvent::new(id, key.into(), object) });
+        }
+        for (_, change) in &changes {
+            if let Some(expiry) = state.keys.expiries.event(id, change) {
+                self.report(WatchEvent { is_from_feed: true, ..expiry });
+            }
+        }
+
         state.feed = Some(progress);
         state.advance();
     }

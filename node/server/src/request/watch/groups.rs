@@ -1,10 +1,13 @@
-//! Watches of a group, which must not fail for want of the replicas of other partitions (docs/decisions/0100-groups.md).
+//! Chooses the subscription for the watch of a group, which must not fail because replicas of other partitions are down
+//! (docs/decisions/0100-groups.md). There are three kinds, each with its own [`Scope`]:
 //!
-//! All watchers of a bucket share one subscription to its members, so that a thousand rooms cost no more than one. Only while
-//! that lacks members, a group has the subscription of its partition. What a client has missed always comes from those replicas.
-//!
-//! Kept changes need a majority of these replicas. If reads need fewer, a watch goes on *provisionally* without that majority: from
-//! the logs in memory, with their ids. An id of the other kind is a gap, so a client is told when that begins and when it ends.
+//! 1. Normally all watchers of a bucket share one subscription to the *whole* bucket, so that a thousand watched groups
+//!    cost no more than one.
+//! 2. While too many members are away for that, a group has a subscription to its *partition*. What a client has missed
+//!    always comes from the replicas of that partition.
+//! 3. A change feed needs a majority of those replicas. If the majority is down but reads need fewer, the watch goes on
+//!    *provisionally*, from the logs in memory and with their ids. An id of the other kind counts as a gap, so a client
+//!    is told when this begins and when it ends.
 
 use std::sync::Arc;
 
@@ -23,64 +26,100 @@ impl Watches {
             reached("provisional watches");
             return self.subscribe_to(provisional).await;
         }
+
         if !self.lacks_members(name)
             && let Ok(shared) = self.subscribe(name).await
         {
             return Ok(shared);
         }
+
         reached("watches of one partition");
-        self.subscribe_to(self.partition_of(name, group).ok_or(WatchRefused::Unreachable)?).await
+        let partition = self.partition_scope(name, group).ok_or(WatchRefused::Unreachable)?;
+        self.subscribe_to(partition).await
     }
 
-    /// Another subscription for the watcher of a group, if its own is stuck, or dearer than it need be. The watcher must then
-    /// catch up, which repeats events. So it stays while only ids in memory stand still: its events still arrive.
+    /// Returns another subscription for the watcher of a group, if its present one is stuck or costs more than
+    /// necessary. The watcher must then catch up, which repeats events.
     pub async fn better_for_group(self: &Arc<Self>, present: &Subscription, group: Token) -> Option<Subscription> {
-        let name = &present.scope.bucket;
-        let is_stuck = || present.is_cut_off() || present.feed_id().is_some() && self.lacks_members(name);
-        let better = match (self.provisional_scope(name, group), present.scope.is_whole()) {
-            (Some(provisional), _) => provisional,
-            (None, true) if !is_stuck() => return None,
-            (None, false) if !self.lacks_members(name) => Scope::whole(name),
-            (None, _) => self.partition_of(name, group)?,
-        };
-        self.subscribe_to(Some(better).filter(|better| *better != present.scope)?).await.ok()
+        let best = self.best_scope(present, group)?;
+        if best == present.scope {
+            return None;
+        }
+
+        self.subscribe_to(best).await.ok()
     }
 
-    /// The scope for a group whose kept changes lack their majority, while enough nodes are left for its reads.
+    /// The scope that the watcher of a group should have now. `None` means that it keeps its present one.
+    fn best_scope(&self, present: &Subscription, group: Token) -> Option<Scope> {
+        let name = &present.scope.bucket;
+        if let Some(provisional) = self.provisional_scope(name, group) {
+            return Some(provisional);
+        }
+
+        if present.scope.is_whole() {
+            // Without a change feed, absent members only make the id stand still. The events still arrive, so the
+            // watcher is spared the repeated events of a switch.
+            let is_stuck = present.is_cut_off() || (present.feed_id().is_some() && self.lacks_members(name));
+            return if is_stuck { self.partition_scope(name, group) } else { None };
+        }
+
+        if self.lacks_members(name) { self.partition_scope(name, group) } else { Some(Scope::whole(name)) }
+    }
+
+    /// The provisional scope for a group, if its change feed lacks a majority while enough nodes are left for reads.
     fn provisional_scope(&self, name: &str, group: Token) -> Option<Scope> {
-        let (view, bucket) = (self.membership.now().view.clone()?, self.buckets.get(name));
+        let view = self.membership.now().view.clone()?;
+        let bucket = self.buckets.get(name);
         if bucket.keep_changes.is_none() || bucket.is_linearizable() {
             return None;
         }
-        let (topology, n) = (view.topology(), view.replication(name, bucket.first_n()));
-        let (placement, is_left) = (view.placement(group, n), |node: NodeId| view.liveness(node) != Liveness::Down);
-        let votes = |level| Quorum::of(topology, &placement, (LevelUse::Read, level), site(topology, view.this()));
-        let read = votes(bucket.r);
+
+        let topology = view.topology();
+        let n = view.replication(name, bucket.first_n());
+        let placement = view.placement(group, n);
+        let is_left = |node: NodeId| view.liveness(node) != Liveness::Down;
+        let quorum_at = |level| Quorum::of(topology, &placement, (LevelUse::Read, level), site(topology, view.this()));
+
+        let read = quorum_at(bucket.r);
         let replicas = placement.read_set().iter().filter(|&&replica| is_left(replica) && read.counts(replica)).count();
         let fallbacks = match bucket.quorum {
             QuorumKind::Strict => 0,
             QuorumKind::Sloppy => view.fallbacks(group, n).into_iter().filter(|&node| is_left(node)).count(),
         };
+
         let can_read = replicas > 0 && replicas + fallbacks >= read.required().into();
-        let can_follow = votes(bucket.follower_quorum()).is_met_by(is_left);
-        (can_read && !can_follow).then(|| Scope::around(name, group, view.partitions()).provisional())
+        let can_follow_feed = quorum_at(bucket.follower_quorum()).is_met_by(is_left);
+        if !can_read || can_follow_feed {
+            return None;
+        }
+
+        Some(Scope::around(name, group, view.partitions()).provisional())
     }
 
-    /// The scope that has all keys with a prefix.
+    /// The smallest scope that has all keys with a prefix.
     pub(super) fn scope_of(&self, name: &str, prefix: &str) -> Scope {
-        let partition = KeyGroup::of_prefix(name, prefix).and_then(|group| self.partition_of(name, group.token()));
-        partition.unwrap_or_else(|| Scope::whole(name))
+        if let Some(group) = KeyGroup::of_prefix(name, prefix)
+            && let Some(partition) = self.partition_scope(name, group.token())
+        {
+            return partition;
+        }
+
+        Scope::whole(name)
     }
 
-    fn partition_of(&self, name: &str, group: Token) -> Option<Scope> {
-        Some(Scope::around(name, group, self.membership.now().view.as_ref()?.partitions()))
+    /// The scope of a group's partition. `None` until this node has a view.
+    fn partition_scope(&self, name: &str, group: Token) -> Option<Scope> {
+        let partitions = self.membership.now().view.as_ref()?.partitions();
+        Some(Scope::around(name, group, partitions))
     }
 
     /// Whether so many members seem to be away that they may be the only ones with a write, or most replicas of a key.
     fn lacks_members(&self, name: &str) -> bool {
         let Some(view) = self.membership.now().view.clone() else { return false };
         let witnesses = Witnesses::of(&view, &Scope::whole(name), &self.buckets.get(name));
+
         let replicas = view.topology().members().iter().filter(|member| witnesses.may_own_keys(member.id));
-        replicas.filter(|member| view.liveness(member.id) != Liveness::Up).count() >= witnesses.writes_min.min(2)
+        let away = replicas.filter(|member| view.liveness(member.id) != Liveness::Up).count();
+        away >= witnesses.writes_min.min(2)
     }
 }

@@ -1,7 +1,12 @@
-//! Turns what the replicas report of each key into events. A write gets one event, once reads show it.
+//! Removes the duplicates from what the replicas report, so that a write gets one event, once reads show it.
 //!
-//! A replica can die before it reports a write, so an event does not wait for ever. One that is sent early is repeated for
-//! each further replica, until reads show the write. So the last event of a key never comes before its value.
+//! Each replica *reports* the state of a key after every write that it stores. The first report of a write makes it
+//! *wait*. Further reports add to its *holders*, the nodes that have it. When there are enough holders that a read
+//! would show the write, its event is *due*. A state *dominates* another if it contains or replaces all its writes.
+//!
+//! A replica can die before it reports a write, so a write does not wait for ever. An event that is sent before every
+//! read shows its write is *early*. It is repeated for each further replica that reports, until reads do show the
+//! write. So a client that reads the key after each event always ends up with the last value.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -11,15 +16,15 @@ use rondo_ring::NodeId;
 use rondo_storage::versions::Object;
 
 use super::WatchEvent;
-use super::expiries::Reported;
+use super::expiries::ReportedExpiries;
 use super::log::Change;
 
-/// How long an event waits for further replicas, in µs. By then a write with the default timeout has its answer.
+/// How long an event waits for further replicas, in µs. By then a write with the default timeout has its response.
 const PATIENCE_US: u64 = 5_000_000;
 /// Maximum number of waiting writes of one key. Each report is compared with all of them.
 const WAITING_OF_KEY_MAX: usize = 1_024;
 
-/// Judges a write of a key by the nodes that have it.
+/// Tells whether reads show a write of a key, given the nodes that have the write.
 pub(super) type VisibilityCheck<'a> = &'a dyn Fn(&str, &[NodeId]) -> Visibility;
 
 /// When a report arrives.
@@ -27,39 +32,54 @@ pub(super) type VisibilityCheck<'a> = &'a dyn Fn(&str, &[NodeId]) -> Visibility;
 pub(super) struct Arrival {
     /// The time in µs, by the clock that [`KeyStates::events`] gets.
     pub(super) at_us: u64,
-    /// A stamp before that of the report. A client that goes on from it gets the write.
+    /// A stamp before the report's own. A client that resumes from this id gets the write.
     pub(super) id: u64,
 }
 
-/// The keys that were written last. If a replica reports a write of an older one late, watchers get it again.
+/// What is known of the most recently written keys. If a replica is so late that the key has been forgotten, watchers
+/// get the write again.
 #[derive(Default)]
 pub struct KeyStates {
     /// Maximum length of `order` and of `arrivals`.
     changes_max: usize,
-    sent: HashMap<String, Sent>,
+    /// The last event of each key.
+    sent: HashMap<String, LastEvent>,
     /// The number and the key of each event, oldest first.
     order: VecDeque<(u64, String)>,
-    /// The writes that reads can still miss, oldest first.
-    waiting: HashMap<String, Vec<Waiting>>,
-    /// The same by their numbers.
+    /// For each key, the writes that reads can still miss, oldest first.
+    waiting: HashMap<String, Vec<WaitingWrite>>,
+    /// The key and the first report of each waiting write, by the write's number.
     arrivals: BTreeMap<u64, (String, Arrival)>,
-    /// The last number of an event or of a waiting write.
-    number: u64,
+    /// The last number that was given to an event or to a waiting write.
+    last_number: u64,
+    /// The keys and states that the next call of [`Self::events`] returns.
     due: Vec<(String, Object)>,
-    pub(super) expiries: Reported,
+    pub(super) expiries: ReportedExpiries,
 }
 
 /// The last event of a key.
 #[derive(Default)]
-struct Sent {
+struct LastEvent {
     number: u64,
-    /// The merge of all writes that had an event.
+    /// The merge of all writes that have had an event.
     object: Object,
-    /// The nodes that have all of it, as long as reads can miss it.
-    early: Option<Vec<NodeId>>,
+    /// Set while the event is early. These are the nodes that have all of `object`.
+    early_holders: Option<Vec<NodeId>>,
 }
 
-struct Waiting {
+impl LastEvent {
+    fn is_early(&self) -> bool {
+        self.early_holders.is_some()
+    }
+
+    /// Whether the event is early, and this node is not known to have all of its writes.
+    fn awaits(&self, node: NodeId) -> bool {
+        self.early_holders.as_ref().is_some_and(|holders| !holders.contains(&node))
+    }
+}
+
+/// A write that has had no event yet, because reads can still miss it.
+struct WaitingWrite {
     number: u64,
     object: Object,
     /// The nodes that have reported it, or a later state.
@@ -67,7 +87,7 @@ struct Waiting {
 }
 
 impl KeyStates {
-    /// Remembers this many changes.
+    /// Remembers up to this many changes.
     pub(super) fn new(changes_max: usize) -> Self {
         Self { changes_max, ..Self::default() }
     }
@@ -76,162 +96,226 @@ impl KeyStates {
         self.changes_max = changes_max;
     }
 
-    /// The number of remembered writes or that of expiries, whichever is higher.
+    /// The number of remembered writes or of remembered expiries, whichever is higher.
     pub(super) fn remembered(&self) -> usize {
         self.order.len().max(self.expiries.count())
     }
 
-    /// Forgets all but the latest events, and gives back their memory. No write may wait.
+    /// Forgets all but the latest events, and frees their memory. Call it only while no write is waiting.
     pub(super) fn keep_last(&mut self, count: usize) {
         self.set_max(count);
         self.forget_oldest();
         self.expiries.keep_last(count);
+
         self.sent.shrink_to_fit();
         self.order.shrink_to_fit();
         self.waiting.shrink_to_fit();
     }
 
-    /// Whether reads can still miss a write of this key that has had no event.
+    /// Whether a write of this key has had no event yet, because reads can still miss it.
     pub(super) fn is_waiting(&self, key: &str) -> bool {
         self.waiting.contains_key(key)
     }
 
-    /// Adds what a node has of a key after a write.
-    pub(super) fn add(&mut self, node: NodeId, change: &Change, arrival: Arrival, evaluate: VisibilityCheck<'_>) {
-        let (key, None, Ok(object)) = (&change.key, change.expired_us, Object::decode(&change.object)) else { return };
-        if self.sent.get(key).is_some_and(|sent| sent.object.dominates(&object)) {
-            return self.add_late(node, key, &object, evaluate);
+    /// Adds a node's report of a write. Expiries are ignored.
+    pub(super) fn add(&mut self, node: NodeId, change: &Change, arrival: Arrival, visibility_of: VisibilityCheck<'_>) {
+        if change.expired_us.is_some() {
+            return;
         }
+        let key = &change.key;
+        let Ok(object) = Object::decode(&change.object) else { return };
+
+        let has_had_event = self.sent.get(key).is_some_and(|sent| sent.object.dominates(&object));
+        if has_had_event {
+            return self.add_late(node, key, &object, visibility_of);
+        }
+
         let mut writes = self.waiting.remove(key).unwrap_or_default();
-        if !writes.iter().any(|write| write.object.context == object.context && write.object == object) {
-            self.number += 1;
-            self.arrivals.insert(self.number, (key.clone(), arrival));
-            let later = writes.iter().find(|write| write.object.dominates(&object));
-            let holders = later.iter().flat_map(|later| &later.holders).copied().filter(|other| *other != node);
-            writes.push(Waiting { number: self.number, holders: holders.collect(), object: object.clone() });
+        let is_known = writes.iter().any(|write| write.object.context == object.context && write.object == object);
+        if !is_known {
+            self.last_number += 1;
+            self.arrivals.insert(self.last_number, (key.clone(), arrival));
+
+            // Nodes that have reported a later state have this write too. The reporting node itself is added below.
+            let holders = match writes.iter().find(|write| write.object.dominates(&object)) {
+                Some(later) => later.holders.iter().copied().filter(|holder| *holder != node).collect(),
+                None => Vec::new(),
+            };
+            writes.push(WaitingWrite { number: self.last_number, holders, object: object.clone() });
         }
-        let mut is_crowded = writes.len() > WAITING_OF_KEY_MAX;
+
+        // The report counts for every waiting write that it dominates. If too many are waiting, the oldest is due too.
+        let mut must_make_room = writes.len() > WAITING_OF_KEY_MAX;
         writes.retain_mut(|write| {
             let mut visibility = Visibility::Partial;
             if !write.holders.contains(&node) && object.dominates(&write.object) {
                 write.holders.push(node);
-                visibility = evaluate(key, &write.holders);
+                visibility = visibility_of(key, &write.holders);
             }
-            let is_due = std::mem::take(&mut is_crowded) || visibility > Visibility::Partial;
+
+            let is_due = must_make_room || visibility > Visibility::Partial;
+            must_make_room = false;
             if is_due {
-                self.send(key, write, visibility);
+                self.make_due(key, write, visibility);
             }
             !is_due
         });
+
         self.keep_waiting(key, writes);
     }
 
-    /// Adds a report of writes that had their event. Repeats the event if it was early.
-    fn add_late(&mut self, node: NodeId, key: &str, object: &Object, evaluate: VisibilityCheck<'_>) {
+    /// Adds a report of writes that have already had their event. Repeats the event if it was early.
+    fn add_late(&mut self, node: NodeId, key: &str, object: &Object, visibility_of: VisibilityCheck<'_>) {
         let Some(sent) = self.sent.get_mut(key) else { return };
-        let Some(holders) = sent.early.as_mut().filter(|holders| !holders.contains(&node)) else { return };
+        let Some(holders) = &mut sent.early_holders else { return };
+        if holders.contains(&node) {
+            return;
+        }
+
         if object.dominates(&sent.object) {
             holders.push(node);
         }
-        sent.early.take_if(|holders| evaluate(key, holders) == Visibility::Everywhere);
+        if visibility_of(key, holders) == Visibility::Everywhere {
+            sent.early_holders = None;
+        }
+
         self.due.push((key.to_owned(), sent.object.clone()));
     }
 
-    /// Repeats the early events of writes that a node may have got without a report, because its log has a gap.
+    /// Handles a gap in a node's log. The node may have stored writes without reporting them, so the early events that
+    /// were waiting for its report are repeated.
     pub(super) fn note_gap(&mut self, node: NodeId) {
-        let lacks = |sent: &Sent| sent.early.as_ref().is_some_and(|holders| !holders.contains(&node));
-        let early = self.sent.iter().filter(|(_, sent)| lacks(sent));
-        self.due.extend(early.map(|(key, sent)| (key.clone(), sent.object.clone())));
+        for (key, sent) in &self.sent {
+            if sent.awaits(node) {
+                self.due.push((key.clone(), sent.object.clone()));
+            }
+        }
     }
 
-    /// Takes out the events that are due at this time: keys and their states.
+    /// Takes out the events that are due at this time, as keys with their states.
     pub(super) fn events(&mut self, now_us: u64) -> Vec<(String, Object)> {
-        while let Some((_, (key, arrival))) = self.arrivals.first_key_value()
-            && (arrival.at_us.saturating_add(PATIENCE_US) <= now_us || self.arrivals.len() > self.changes_max)
-        {
+        // The oldest waiting write gets an early event if it has waited too long, or if too many are waiting.
+        while let Some((_, (key, arrival))) = self.arrivals.first_key_value() {
+            let has_waited_too_long = arrival.at_us.saturating_add(PATIENCE_US) <= now_us;
+            let are_too_many = self.arrivals.len() > self.changes_max;
+            if !has_waited_too_long && !are_too_many {
+                break;
+            }
+
             let (key, mut writes) = self.waiting.remove_entry(key).expect("invariant: each arrival has its write");
-            self.send(&key, &writes.remove(0), Visibility::Partial);
+            let oldest = writes.remove(0);
+            self.make_due(&key, &oldest, Visibility::Partial);
             self.keep_waiting(&key, writes);
         }
+
         std::mem::take(&mut self.due)
     }
 
-    /// The id of the next events, if the logs were read up to this stamp. It passes no write that waits.
+    /// The id of the next events, if the logs have been read up to this stamp. It never passes a waiting write.
     pub(super) fn id(&self, read_upto: u64) -> u64 {
-        self.arrivals.first_key_value().map_or(read_upto, |(_, (_, arrival))| arrival.id.min(read_upto))
+        match self.arrivals.values().next() {
+            Some((_, oldest)) => oldest.id.min(read_upto),
+            None => read_upto,
+        }
     }
 
-    /// A live event, for a client that has got the events here. `None` if it tells the client nothing.
+    /// Adapts a live event for a client that has already got the events remembered here, while it caught up. Returns
+    /// `None` if the event tells the client nothing new.
     pub fn after_these(&self, event: Arc<WatchEvent>) -> Option<Arc<WatchEvent>> {
-        if event.key.is_empty() || event.expired_us.is_some() {
-            return Some(event).filter(|event| !self.expiries.has(event));
+        let is_gap = event.key.is_empty();
+        if is_gap || event.expired_us.is_some() {
+            return if self.expiries.has(&event) { None } else { Some(event) };
         }
+
         let object = self.news(&event.key, event.object.clone())?;
-        Some(Arc::new(WatchEvent {
-            is_from_feed: event.is_from_feed,
-            ..WatchEvent::new(event.id, event.key.clone(), object)
-        }))
+        let merged = WatchEvent::new(event.id, event.key.clone(), object);
+        Some(Arc::new(WatchEvent { is_from_feed: event.is_from_feed, ..merged }))
     }
 
     /// Whether the last event of a key may have come before reads show its write.
     pub(super) fn is_early(&self, key: &str) -> bool {
-        self.sent.get(key).is_none_or(|sent| sent.early.is_some())
+        self.sent.get(key).is_none_or(LastEvent::is_early)
     }
 
-    /// Whether this state of a key on a node has had its events, or is waiting for them.
+    /// Whether a node's report of this state would add nothing, because it has had its events or is waiting for them.
     pub(super) fn knows(&self, node: NodeId, key: &str, object: &Object) -> bool {
-        let has_node = |sent: &&Sent| sent.early.as_ref().is_none_or(|holders| holders.contains(&node));
-        let waiting = self.waiting.get(key).into_iter().flatten().filter(|write| write.holders.contains(&node));
-        let sent = self.sent.get(key).filter(has_node).map(|sent| &sent.object);
-        waiting.map(|write| &write.object).chain(sent).any(|known| known.dominates(object))
+        if let Some(writes) = self.waiting.get(key)
+            && writes.iter().any(|write| write.holders.contains(&node) && write.object.dominates(object))
+        {
+            return true;
+        }
+
+        self.sent.get(key).is_some_and(|sent| !sent.awaits(node) && sent.object.dominates(object))
     }
 
-    /// The state for a live event, after the client has got the events here. `None` if it tells the client nothing.
+    /// Merges the state of a live event with the key's last event. Returns `None` if the live event adds nothing.
     fn news(&self, key: &str, mut object: Object) -> Option<Object> {
-        match self.sent.get(key) {
-            Some(sent) if sent.early.is_none() && sent.object.dominates(&object) => return None,
-            Some(sent) => object.merge(sent.object.clone()),
-            None => {}
+        let Some(sent) = self.sent.get(key) else { return Some(object) };
+        if !sent.is_early() && sent.object.dominates(&object) {
+            return None;
         }
+
+        object.merge(sent.object.clone());
         Some(object)
     }
 
-    /// Puts back the writes that no event has covered.
-    fn keep_waiting(&mut self, key: &str, mut writes: Vec<Waiting>) {
+    /// Puts a key's writes back into `waiting`, except those that an event has covered.
+    fn keep_waiting(&mut self, key: &str, mut writes: Vec<WaitingWrite>) {
         if let Some(sent) = self.sent.get(key) {
             for covered in writes.extract_if(.., |write| sent.object.dominates(&write.object)) {
                 self.arrivals.remove(&covered.number);
             }
         }
+
         if !writes.is_empty() {
             self.waiting.insert(key.to_owned(), writes);
         }
     }
 
-    fn send(&mut self, key: &str, write: &Waiting, visibility: Visibility) {
+    /// Ends the wait of a write, and gives it an event unless watchers already have it.
+    fn make_due(&mut self, key: &str, write: &WaitingWrite, visibility: Visibility) {
         self.arrivals.remove(&write.number);
+
         let sent = self.sent.entry(key.to_owned()).or_default();
-        if sent.early.is_none() && sent.object.dominates(&write.object) {
+        let was_early = sent.is_early();
+        if !was_early && sent.object.dominates(&write.object) {
             return;
         }
-        // A new leader has written again what its predecessor had got only to some replicas.
+
+        // A register's new leader writes again what its predecessor had sent only to some replicas. That is a new
+        // version, but clients see no difference.
         let is_restated = sent.object.register().is_some() && sent.object.appearance() == write.object.appearance();
-        if sent.early.is_none() && is_restated {
-            return sent.object.merge(write.object.clone());
+        if !was_early && is_restated {
+            sent.object.merge(write.object.clone());
+            return;
         }
-        let has_all = write.object.dominates(&sent.object);
-        let is_early = visibility < Visibility::Everywhere || sent.early.is_some() && !has_all;
-        sent.early = is_early.then(|| if has_all { write.holders.clone() } else { Vec::new() });
+
+        // The event carries the earlier writes of the key too. What is known of this write's holders applies to the
+        // whole event only if this write dominates them.
+        let dominates_earlier = write.object.dominates(&sent.object);
+        let can_miss_earlier = was_early && !dominates_earlier;
+        let is_early = visibility < Visibility::Everywhere || can_miss_earlier;
+        sent.early_holders = if !is_early {
+            None
+        } else if dominates_earlier {
+            Some(write.holders.clone())
+        } else {
+            Some(Vec::new())
+        };
+
         sent.object.merge(write.object.clone());
         self.due.push((key.to_owned(), sent.object.clone()));
-        self.number += 1;
-        sent.number = self.number;
-        self.order.push_back((self.number, key.to_owned()));
+
+        self.last_number += 1;
+        sent.number = self.last_number;
+        self.order.push_back((self.last_number, key.to_owned()));
         self.forget_oldest();
     }
 
+    /// Forgets the events beyond the limit, and each key whose last event is among them.
     fn forget_oldest(&mut self) {
-        for (number, key) in self.order.drain(..self.order.len().saturating_sub(self.changes_max)) {
+        let excess = self.order.len().saturating_sub(self.changes_max);
+        for (number, key) in self.order.drain(..excess) {
             if self.sent.get(&key).is_some_and(|sent| sent.number == number) {
                 self.sent.remove(&key);
             }

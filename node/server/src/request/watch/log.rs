@@ -1,7 +1,10 @@
-//! The last writes of watched buckets on this node's disk.
+//! The logs in memory of this node's last writes to watched buckets.
 //!
-//! A bucket has a log from the first question about it until ten minutes after the last one. So a client that comes back
-//! within that time gets what it has missed.
+//! The store passes each write to the [`ChangeLog`], which adds it to the log of its bucket under a *stamp*. Nodes with
+//! watchers, including this one, poll the logs for pages of the changes after a stamp.
+//!
+//! A bucket has a log from the first request for it until ten minutes after the last one. So a client that comes back
+//! within that time gets what it has missed, unless the log has outgrown its share of memory.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -27,7 +30,7 @@ const CHANGES_MAX: usize = 100_000;
 /// The range for the size of all logs of a node. Each has an equal share.
 const BYTES_MIN: u64 = 32 << 20;
 const BYTES_MAX: u64 = 256 << 20;
-/// About the size of a change that a node with watchers remembers.
+/// The approximate size of a change that a node with watchers remembers.
 const REMEMBERED_BYTES: usize = 1 << 10;
 /// Size of a change in memory without its key and its object.
 const CHANGE_BYTES: usize = 64;
@@ -35,16 +38,16 @@ const CHANGE_BYTES: usize = 64;
 const LOGS_MAX: usize = 10_000;
 /// Maximum number of changes in one page.
 const PAGE_CHANGES_MAX: usize = 500;
-/// Maximum size of the changes in one answer, but each page has one at least.
-const ANSWER_BYTES_MAX: usize = 256 << 10;
-/// How long a log is kept after the last question.
+/// Maximum size of the changes in one response. A page may exceed it with its first change.
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
+/// How long a log is kept after the last request.
 pub(super) const KEPT: Duration = Duration::from_secs(600);
-/// A log that begins this soon after a stamp, in µs, lacks nothing after it: no node restarts within this time.
+/// A log that begins this soon after a stamp, in µs, lacks nothing after it, because no node restarts so quickly.
 pub(super) const BEGIN_US: u64 = 100_000;
-/// How long a question waits for a change.
-const WAIT: Duration = Duration::from_secs(1);
-/// How long an answer waits for more changes after the first one.
-const GATHERED: Duration = Duration::from_millis(2);
+/// How long a request waits for a change.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long a response waits for more changes after the first one.
+const GATHER_PAUSE: Duration = Duration::from_millis(2);
 
 /// A write on one node, or the expiry of a value there.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -54,13 +57,19 @@ pub(super) struct Change {
     pub(super) key: String,
     /// The envelope of the object's summary.
     pub(super) object: Bytes,
-    /// When the value expired, in µs since 1970. `None` for a write. It travels at the end of an answer.
+    /// When the value expired, in µs since 1970. `None` for a write. It is encoded at the end of a response.
     #[serde(skip)]
     pub(super) expired_us: Option<u64>,
 }
 
-/// A question for the changes of a bucket: its [`Scope`] as text, and the stamp after which they begin.
-pub(super) type Question = (String, u64);
+/// A request for a page of one bucket's log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct LogRequest {
+    /// The [`Scope`] as text.
+    pub(super) scope: String,
+    /// The page begins after this stamp.
+    pub(super) after: u64,
+}
 
 /// Some changes of one bucket.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -75,16 +84,22 @@ pub(crate) struct ChangePage {
 }
 
 impl ChangePage {
-    /// Whether the log may lack changes after this stamp. A clock that was set back is a reason too.
+    /// Whether the log may lack changes after this stamp.
     pub(super) fn lacks_some_after(&self, stamp: u64) -> bool {
-        self.since > stamp.saturating_add(BEGIN_US) || self.upto < stamp
+        let begins_too_late = self.since > stamp.saturating_add(BEGIN_US);
+        let was_clock_set_back = self.upto < stamp;
+        begins_too_late || was_clock_set_back
     }
 }
 
+/// The log of one bucket.
 struct BucketLog {
+    /// The log has all changes with a higher stamp.
     since: u64,
-    last: u64,
-    asked: Instant,
+    /// The highest stamp that a change or a page has had. The next change gets a higher one.
+    last_stamp: u64,
+    last_request: Instant,
+    /// The changes, in the order of their stamps.
     changes: VecDeque<Change>,
     /// The size of `changes`.
     bytes: usize,
@@ -92,11 +107,14 @@ struct BucketLog {
 
 /// The logs of this node.
 pub(crate) struct ChangeLog {
+    /// The limit for the size of all logs together.
     bytes_max: usize,
     buckets: RwLock<HashMap<String, Arc<Mutex<BucketLog>>>>,
     /// Whether there is any log. Most nodes have none, and each write looks here.
     is_used: AtomicBool,
+    /// Notified when a log begins.
     begun: Notify,
+    /// Notified when any log gets a change.
     grown: Notify,
     pub(super) feed_pages: PageReaders,
 }
@@ -104,40 +122,47 @@ pub(crate) struct ChangeLog {
 impl ChangeLog {
     /// The logs get twice the bytes that bodies in flight may have, so they shrink with the memory of the node.
     pub(crate) fn new(body_bytes_in_flight: u64) -> Self {
-        let bytes_max = body_bytes_in_flight.saturating_mul(2).clamp(BYTES_MIN, BYTES_MAX) as usize;
-        let (buckets, is_used, begun, grown, feed_pages) = Default::default();
-        Self { bytes_max, buckets, is_used, begun, grown, feed_pages }
+        Self {
+            bytes_max: body_bytes_in_flight.saturating_mul(2).clamp(BYTES_MIN, BYTES_MAX) as usize,
+            buckets: RwLock::default(),
+            is_used: AtomicBool::new(false),
+            begun: Notify::new(),
+            grown: Notify::new(),
+            feed_pages: PageReaders::default(),
+        }
     }
 
-    /// How many changes of all watched buckets take about as much memory as the logs.
+    /// How many changes of all watched buckets this node may remember, so that they take as much memory as the logs.
     pub(super) fn remembered_max(&self) -> usize {
         self.bytes_max / REMEMBERED_BYTES
     }
 
-    /// Answers questions. If nothing has changed, waits for up to a second. There is no page for a bucket if the node has too
-    /// many logs.
-    pub(super) async fn answer(&self, questions: &[Question]) -> Vec<Option<ChangePage>> {
-        let until = Instant::now() + WAIT;
+    /// Like [`pages`](Self::pages), but waits for up to a second if nothing has changed.
+    pub(super) async fn wait_for_pages(&self, requests: &[LogRequest]) -> Vec<Option<ChangePage>> {
+        let until = Instant::now() + WAIT_MAX;
         loop {
+            // This comes before the pages are read, so that a change just after them is not missed.
             let grown = self.grown.notified();
-            let pages = self.pages(questions);
+
+            let pages = self.pages(requests);
             let has_changes = pages.iter().flatten().any(|page| page.has_more || !page.changes.is_empty());
             if has_changes || Instant::now() >= until {
                 return pages;
             }
+
             tokio::select! {
                 biased;
-                () = grown => sleep(GATHERED).await,
+                () = grown => sleep(GATHER_PAUSE).await,
                 () = sleep_until(until) => {}
             }
         }
     }
 
-    /// Answers another node.
-    pub(crate) async fn answer_peer(&self, question: WatchQuestion) -> Vec<u8> {
-        let pages =
-            if question.waits { self.answer(&question.questions).await } else { self.pages(&question.questions) };
-        question.encode_answer(pages)
+    /// Returns the encoded response to another node's request.
+    pub(crate) async fn answer_peer(&self, message: WatchQuestion) -> Vec<u8> {
+        let requests = &message.requests;
+        let pages = if message.waits { self.wait_for_pages(requests).await } else { self.pages(requests) };
+        message.encode_answer(pages)
     }
 
     /// Whether there is any log.
@@ -152,21 +177,25 @@ impl ChangeLog {
         }
     }
 
-    /// Answers questions at once. The logs begin where there are none.
-    pub(super) fn pages(&self, questions: &[Question]) -> Vec<Option<ChangePage>> {
-        let mut room = ANSWER_BYTES_MAX;
-        let page = |(scope, after): &Question| {
-            let scope = Scope::parse(scope)?;
-            Some(self.log(&scope.bucket)?.lock().page(&scope, *after, &mut room))
-        };
-        questions.iter().map(page).collect()
+    /// Returns a page for each request, and begins the logs that do not exist yet. A page is `None` if the scope is
+    /// malformed, or if the node has too many logs.
+    pub(super) fn pages(&self, requests: &[LogRequest]) -> Vec<Option<ChangePage>> {
+        let mut bytes_left = RESPONSE_BYTES_MAX;
+        requests.iter().map(|request| self.page(request, &mut bytes_left)).collect()
     }
 
-    /// The log of a bucket. `None` if there are too many.
-    fn log(&self, name: &str) -> Option<Arc<Mutex<BucketLog>>> {
+    fn page(&self, request: &LogRequest, bytes_left: &mut usize) -> Option<ChangePage> {
+        let scope = Scope::parse(&request.scope)?;
+        let log = self.get_or_begin(&scope.bucket)?;
+        Some(log.lock().page(&scope, request.after, bytes_left))
+    }
+
+    /// Returns the log of a bucket, and begins it if need be. Returns `None` if there are too many logs.
+    fn get_or_begin(&self, name: &str) -> Option<Arc<Mutex<BucketLog>>> {
         if let Some(log) = self.buckets.read().get(name) {
             return Some(log.clone());
         }
+
         if self.buckets.read().len() >= LOGS_MAX {
             self.forget_unused();
         }
@@ -174,45 +203,49 @@ impl ChangeLog {
         if !buckets.contains_key(name) && buckets.len() >= LOGS_MAX {
             return None;
         }
-        // Before the log has its first stamp, so that no later write is missing.
+
+        // The flag is set before the log gets its first stamp, so that no write after that stamp is missed.
         self.is_used.store(true, Ordering::SeqCst);
         self.begun.notify_one();
         Some(buckets.entry(name.to_owned()).or_insert_with(BucketLog::begin).clone())
     }
 
-    /// Adds a change to the log of its bucket, if that has one.
+    /// Adds a change to the log of its bucket, if the bucket has one.
     fn note(&self, key: &Key, envelope: &Bytes, expired_us: Option<u64>) {
-        let (log, logs) = {
-            let buckets = self.buckets.read();
-            let Some(log) = buckets.get(key.bucket()) else { return };
-            (log.clone(), buckets.len())
-        };
+        let buckets = self.buckets.read();
+        let Some(log) = buckets.get(key.bucket()).cloned() else { return };
+        let share_bytes = self.bytes_max / buckets.len();
+        drop(buckets);
+
         // The envelope was written or checked by this process.
         let Ok(object) = Object::decode_verified(envelope) else { return };
-        log.lock().push(key.key(), object.summary().encode(), expired_us, self.bytes_max / logs);
+        log.lock().push(key.key(), object.summary().encode(), expired_us, share_bytes);
         self.grown.notify_waiters();
     }
 
-    /// Removes the logs that no node has asked for lately, and shortens those that had a larger share.
+    /// Removes the logs that no node has requested lately, and shortens those that exceed their present share.
     pub(super) fn forget_unused(&self) {
         let mut unused = Vec::new();
         let buckets = self.buckets.read();
         for (name, log) in buckets.iter() {
             let mut log = log.lock();
             log.shorten(self.bytes_max / buckets.len());
-            if log.asked.elapsed() > KEPT {
+            if log.last_request.elapsed() > KEPT {
                 unused.push(name.clone());
             }
         }
         drop(buckets);
+
         if unused.is_empty() {
             return;
         }
+
         let mut buckets = self.buckets.write();
         let removed: Vec<_> = unused.iter().filter_map(|name| buckets.remove(name)).collect();
         self.is_used.store(!buckets.is_empty(), Ordering::SeqCst);
         drop(buckets);
-        // Writes wait for the lock, and this can take long.
+
+        // Freeing the logs can take long, so it happens outside the lock, for which writes wait.
         drop(removed);
     }
 }
@@ -220,40 +253,52 @@ impl ChangeLog {
 impl BucketLog {
     fn begin() -> Arc<Mutex<Self>> {
         let now = SystemClock.now_us();
-        Arc::new(Mutex::new(Self { since: now, last: now, asked: Instant::now(), changes: VecDeque::new(), bytes: 0 }))
+        let log =
+            Self { since: now, last_stamp: now, last_request: Instant::now(), changes: VecDeque::new(), bytes: 0 };
+        Arc::new(Mutex::new(log))
     }
 
-    /// The changes of a scope after a stamp, as far as there is room.
-    fn page(&mut self, scope: &Scope, after: u64, room: &mut usize) -> ChangePage {
-        self.asked = Instant::now();
-        // Later changes get a higher stamp.
-        self.last = self.last.max(SystemClock.now_us());
+    /// Returns the changes of a scope after a stamp, as far as they fit, and subtracts their size from `bytes_left`.
+    fn page(&mut self, scope: &Scope, after: u64, bytes_left: &mut usize) -> ChangePage {
+        self.last_request = Instant::now();
+
+        // The page can reach up to the present, because later changes then get a higher stamp.
+        self.last_stamp = self.last_stamp.max(SystemClock.now_us());
+
         // A stamp in the future is from another clock, and says nothing about this log.
-        let first = self.changes.partition_point(|change| change.stamp <= after && after <= self.last);
-        let (mut changes, mut end) = (Vec::new(), first);
+        let is_from_another_clock = after > self.last_stamp;
+        let first =
+            if is_from_another_clock { 0 } else { self.changes.partition_point(|change| change.stamp <= after) };
+
+        // The page also covers the changes of other partitions, although it leaves them out.
+        let mut changes = Vec::new();
+        let mut end = first;
         for change in self.changes.range(first..).take(PAGE_CHANGES_MAX) {
             if scope.has(&change.key) {
-                if change.bytes() > *room && !changes.is_empty() {
+                if change.bytes() > *bytes_left && !changes.is_empty() {
                     break;
                 }
-                *room = room.saturating_sub(change.bytes());
+                *bytes_left = bytes_left.saturating_sub(change.bytes());
                 changes.push(change.clone());
             }
             end += 1;
         }
+
         let has_more = end < self.changes.len();
-        let upto = if has_more { self.changes[end - 1].stamp } else { self.last };
+        let upto = if has_more { self.changes[end - 1].stamp } else { self.last_stamp };
         ChangePage { since: self.since, upto, has_more, changes }
     }
 
     fn push(&mut self, key: &str, object: Bytes, expired_us: Option<u64>, bytes_max: usize) {
-        self.last = SystemClock.now_us().max(self.last + 1);
-        let change = Change { stamp: self.last, key: key.to_owned(), object, expired_us };
+        self.last_stamp = SystemClock.now_us().max(self.last_stamp + 1);
+        let change = Change { stamp: self.last_stamp, key: key.to_owned(), object, expired_us };
+
         self.bytes += change.bytes();
         self.changes.push_back(change);
         self.shorten(bytes_max);
     }
 
+    /// Drops the oldest changes until the log is within its limits.
     fn shorten(&mut self, bytes_max: usize) {
         while self.changes.len() > CHANGES_MAX || self.bytes > bytes_max {
             let Some(oldest) = self.changes.pop_front() else { break };
@@ -301,7 +346,7 @@ mod tests {
     }
 
     fn page(log: &ChangeLog, after: u64) -> ChangePage {
-        log.pages(&[("b".into(), after)]).remove(0).unwrap()
+        log.pages(&[LogRequest { scope: "b".into(), after }]).remove(0).unwrap()
     }
 
     #[test]
@@ -328,7 +373,7 @@ mod tests {
         let (log, bucket) = (ChangeLog::new(BYTES_MAX), "b~grouped");
         let of = rondo_ring::PartitionCount::new(256).unwrap();
         let scope = Scope::around(bucket, Key::new(bucket, "here").unwrap().token(), of);
-        let page = |after| log.pages(&[(scope.to_string(), after)]).remove(0).unwrap();
+        let page = |after| log.pages(&[LogRequest { scope: scope.to_string(), after }]).remove(0).unwrap();
         let begun = page(0);
         (1..=PAGE_CHANGES_MAX as u64).for_each(|counter| write(&log, bucket, "there/1", counter));
         write(&log, bucket, "here/1", 1);
@@ -343,7 +388,7 @@ mod tests {
         let begun = page(&log, 0);
         let asking = rondo_host::spawn({
             let log = log.clone();
-            async move { log.answer(&[("b".into(), begun.upto)]).await }
+            async move { log.wait_for_pages(&[LogRequest { scope: "b".into(), after: begun.upto }]).await }
         });
         tokio::task::yield_now().await;
         write(&log, "b", "k", 1);

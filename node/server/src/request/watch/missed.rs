@@ -1,4 +1,11 @@
-//! What a client has missed: the logs of all members from its last id on, in the order of their stamps.
+//! Gives a client that resumes a watch the events that it has missed.
+//!
+//! Every member keeps a log of its recent writes, under *stamps* that are close to its wall clock. The client's id is
+//! such a stamp. This file reads all logs from there on, page by page, and merges them in the order of their stamps.
+//! `backlog.rs` then turns the merged changes into events. A bucket with a change feed is read by `feed/catch_up.rs`.
+//!
+//! Each acknowledged write is in the logs of at least `writes_min` of the members that the watch depends on, its
+//! *witnesses*. If that many are absent or have lost a part of their logs, the client is told of a gap.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,107 +15,156 @@ use tokio::sync::mpsc::{self, error::SendError};
 use tokio::task::JoinSet;
 
 use super::backlog::{Backlog, Reporting, Sent};
-use super::log::{Change, ChangePage};
+use super::log::{Change, ChangePage, LogRequest};
 use super::place::{Point, WatchPosition};
-use super::{Scope, Subscription, WatchEvent, Watches, Witnesses};
+use super::{IfUnchanged, Scope, Subscription, WatchEvent, Watches, Witnesses};
 
 /// A part of what a client has missed.
 pub enum Missed {
-    /// Some events, each with the place from which the client goes on after it.
+    /// Some events, each with the position from which the client resumes after it.
     Events(Vec<(Arc<WatchEvent>, WatchPosition)>),
-    /// There are no events up to this place.
+    /// There are no events up to this position.
     Passed(WatchPosition),
     /// Writes up to this id may be missing.
     Gap(u64),
-    /// That was all.
+    /// The client has caught up. Live events may repeat the ones that it was sent last.
     End(WatchPosition, Box<Sent>),
 }
 
-/// The logs of a bucket while they are read.
-struct Reading {
-    /// The stamp up to which each log was read.
+/// Merges the logs of a bucket while they are read.
+struct LogMerger {
+    /// The stamp up to which each log has been read.
     positions: BTreeMap<NodeId, u64>,
     /// The nodes that have more changes.
     unread: BTreeSet<NodeId>,
     witnesses: Witnesses,
-    /// The number of witnesses that do not answer, and of nodes that have left.
+    /// The number of witnesses that do not respond, and of nodes that have left.
     absent: usize,
-    /// The nodes whose log lacks changes that no gap has covered.
+    /// The witnesses whose logs lack changes that no gap has covered yet.
     incomplete: BTreeSet<NodeId>,
-    /// Whether a node was added to these since the last gap.
-    has_lost: bool,
-    /// The latest beginning of a log that lacks changes.
+    /// Whether a node has turned out to be absent or incomplete since the last gap.
+    has_new_loss: bool,
+    /// The latest beginning of an incomplete log.
     oldest_kept: Option<u64>,
-    /// Changes that wait for earlier ones of other nodes.
+    /// Changes that are held back because other nodes may still have earlier ones.
     waiting: Vec<(NodeId, Change)>,
 }
 
+/// Whether writes may be missing that no earlier gap covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum NewGap {
+    None,
+    /// Too many nodes are absent, but no log that was read is incomplete. The gap has the client's present id.
+    NodesAbsent,
+    /// Logs have lost their beginning, and are complete only after this stamp.
+    LogsBeginAt(u64),
+}
+
 impl Watches {
-    /// Reads what the logs of all members have after a place for the keys with a prefix, in parts. Kept changes end without
-    /// [`Missed::End`] if too few replicas answer. The ids are of the same kind as those of the client's `live` subscription.
+    /// Reads, in parts, what a client has missed of the keys with a prefix since the position `after`.
+    ///
+    /// The ids are of the same kind as those of the client's `live` subscription. If the bucket has a change feed and
+    /// too few replicas respond, the parts end without [`Missed::End`].
     pub fn missed(self: &Arc<Self>, live: &Subscription, prefix: &str, after: WatchPosition) -> mpsc::Receiver<Missed> {
         let (parts, received) = mpsc::channel(1);
         let scope = if live.is_provisional() { live.scope.clone() } else { self.scope_of(&live.scope.bucket, prefix) };
-        let (this, prefix) = (self.clone(), prefix.to_owned());
-        self.own.spawn(rondo_host::task(async move {
+
+        let this = self.clone();
+        let prefix = prefix.to_owned();
+        self.own_runtime.spawn(rondo_host::task(async move {
             // An error means that the client is gone.
             let _ = match this.period_of(&scope) {
                 Some(_) => this.read_feed(scope, prefix, after, parts).await,
-                None => this.read_missed(scope, prefix, after.id, parts).await,
+                None => this.read_logs(scope, prefix, after.id, parts).await,
             };
         }));
+
         received
     }
 
-    async fn read_missed(
+    /// Sends to `parts` what the members' logs have after a stamp.
+    async fn read_logs(
         self: Arc<Self>,
         scope: Scope,
         prefix: String,
         after: u64,
         parts: mpsc::Sender<Missed>,
     ) -> Result<(), SendError<Missed>> {
-        let mut members = self.members();
-        let departed = self.roster.lock().departed.values().filter(|at| **at > after).count();
-        let view = self.membership.now().view.clone();
-        let name = &scope.bucket;
-        let witnesses = view.map_or(Witnesses::all(1), |view| Witnesses::of(&view, &scope, &self.buckets.get(name)));
-        // The others are asked too while they are up, because the bucket may have moved away from them.
-        members.retain(|node| witnesses.may_own_keys(*node) || !self.is_down(*node));
-        let (writes_min, mut reading) = (witnesses.writes_min, Reading::new(members, witnesses, departed, after));
-        let (mut backlog, mut id) = (Backlog::new(Reporting::EachWrite, Point::after(after)), after);
-        while !reading.unread.is_empty() && !parts.is_closed() {
-            let mut asked = JoinSet::new();
-            for (node, position) in reading.next() {
-                let (this, questions) = (self.clone(), vec![(name.clone(), position)]);
-                asked.spawn(rondo_host::task(async move { (node, this.ask(node, questions, false).await) }));
+        let mut merger = self.merger_after(&scope, after);
+        let writes_min = merger.witnesses.writes_min;
+        let mut backlog = Backlog::new(Reporting::EachWrite, Point::after(after));
+        let mut id = after;
+
+        while !merger.unread.is_empty() && !parts.is_closed() {
+            self.read_next_pages(&scope.bucket, &mut merger).await;
+
+            match merger.take_gap(writes_min) {
+                NewGap::None => {}
+                NewGap::NodesAbsent => parts.send(Missed::Gap(id)).await?,
+                NewGap::LogsBeginAt(stamp) => {
+                    id = stamp;
+                    parts.send(Missed::Gap(id)).await?;
+                }
             }
-            for (node, pages) in asked.join_all().await {
-                reading.take(node, pages.and_then(|mut pages| pages.pop().flatten()));
-            }
-            if let Some(oldest_kept) = reading.gap(writes_min) {
-                id = oldest_kept.unwrap_or(id);
-                parts.send(Missed::Gap(id)).await?;
-            }
-            let mut changes = reading.complete();
+
+            let mut changes = merger.take_complete();
             changes.retain(|(_, change)| change.key.starts_with(&prefix));
-            backlog.add(&changes, &self.evaluate(&scope));
-            let read_upto = reading.positions.values().copied().min().unwrap_or(id);
-            // At the end of the logs, all events are due. If one is early, a live one follows.
-            let due = backlog.events(reading.complete_upto(), read_upto).into_iter();
-            let events = Vec::from_iter(due.map(|(event, point)| {
+            backlog.add(&changes, &self.visibility_check(&scope));
+
+            // At the end of the logs, all events are due. If reads do not show one of them yet, a live event follows.
+            let read_upto = merger.positions.values().copied().min().unwrap_or(id);
+            let due = backlog.events(merger.complete_upto(), read_upto);
+            let events = Vec::from_iter(due.into_iter().map(|(event, point)| {
                 let id = point.stamp.max(id);
                 (Arc::new(WatchEvent { id, ..event }), WatchPosition::of_id(id))
             }));
             if !events.is_empty() {
                 parts.send(Missed::Events(events)).await?;
             }
+
             id = backlog.point(read_upto).stamp.max(id);
         }
+
         parts.send(Missed::End(WatchPosition::of_id(id), Box::new(backlog.into_sent()))).await
+    }
+
+    /// Chooses the logs that must be read for a scope after a stamp.
+    fn merger_after(&self, scope: &Scope, after: u64) -> LogMerger {
+        let mut members = self.members();
+        let departed = self.roster.lock().departed.values().filter(|left_us| **left_us > after).count();
+
+        let view = self.membership.now().view.clone();
+        let witnesses = match view {
+            Some(view) => Witnesses::of(&view, scope, &self.buckets.get(&scope.bucket)),
+            None => Witnesses::all(1),
+        };
+
+        // Members without keys of the scope are asked too if they are up, because the bucket may have moved from them.
+        members.retain(|node| witnesses.may_own_keys(*node) || !self.is_down(*node));
+
+        LogMerger::new(members, witnesses, departed, after)
+    }
+
+    /// Reads one more page from each of the logs that are furthest behind.
+    async fn read_next_pages(self: &Arc<Self>, bucket: &str, merger: &mut LogMerger) {
+        let mut requests = JoinSet::new();
+        for (node, after) in merger.furthest_behind() {
+            let this = self.clone();
+            let request = LogRequest { scope: bucket.to_owned(), after };
+            requests.spawn(rondo_host::task(async move {
+                (node, this.request_pages(node, vec![request], IfUnchanged::RespondAtOnce).await)
+            }));
+        }
+
+        for (node, pages) in requests.join_all().await {
+            let page = pages.and_then(|mut pages| pages.pop().flatten());
+            merger.add_page(node, page);
+        }
     }
 }
 
-impl Reading {
+impl LogMerger {
+    /// `departed` is the number of nodes that have left the cluster since the stamp `after`.
     fn new(members: Vec<NodeId>, witnesses: Witnesses, departed: usize, after: u64) -> Self {
         Self {
             positions: members.iter().map(|node| (*node, after)).collect(),
@@ -116,7 +172,7 @@ impl Reading {
             witnesses,
             absent: departed,
             incomplete: BTreeSet::new(),
-            has_lost: departed > 0,
+            has_new_loss: departed > 0,
             oldest_kept: None,
             waiting: Vec::new(),
         }
@@ -127,49 +183,62 @@ impl Reading {
         self.unread.iter().map(|node| self.positions[node]).min().unwrap_or(u64::MAX)
     }
 
-    /// The nodes that the others wait for, with their positions.
-    fn next(&self) -> Vec<(NodeId, u64)> {
+    /// The nodes whose logs the merge is waiting for, with their positions.
+    fn furthest_behind(&self) -> Vec<(NodeId, u64)> {
         let upto = self.complete_upto();
         self.unread.iter().map(|node| (*node, self.positions[node])).filter(|(_, position)| *position == upto).collect()
     }
 
-    /// Adds the answer of a node, or that there was none.
-    fn take(&mut self, node: NodeId, page: Option<ChangePage>) {
+    /// Adds the response of a node. `None` means that there was none, and the node is not asked again.
+    fn add_page(&mut self, node: NodeId, page: Option<ChangePage>) {
+        let is_witness = self.witnesses.has(node);
+
         let Some(page) = page else {
             self.positions.remove(&node);
             self.unread.remove(&node);
-            if self.witnesses.has(node) {
-                (self.absent, self.has_lost) = (self.absent + 1, true);
+            if is_witness {
+                self.absent += 1;
+                self.has_new_loss = true;
             }
             return;
         };
-        let position = self.positions.insert(node, page.upto);
-        if self.witnesses.has(node) && position.is_some_and(|position| page.lacks_some_after(position)) {
+
+        let previous_position = self.positions.insert(node, page.upto);
+        if is_witness && previous_position.is_some_and(|position| page.lacks_some_after(position)) {
             self.incomplete.insert(node);
-            self.has_lost = true;
+            self.has_new_loss = true;
             self.oldest_kept = self.oldest_kept.max(Some(page.since));
         }
+
         if !page.has_more {
             self.unread.remove(&node);
         }
         self.waiting.extend(page.changes.into_iter().map(|change| (node, change)));
     }
 
-    /// Whether writes may be missing that no earlier gap covers. Contains the time from which on they are kept.
-    fn gap(&mut self, writes_min: usize) -> Option<Option<u64>> {
-        if !self.has_lost || self.absent + self.incomplete.len() < writes_min {
-            return None;
+    /// Returns the gap that the client must be told of, if any. Each gap is returned once.
+    fn take_gap(&mut self, writes_min: usize) -> NewGap {
+        let may_lack_writes = self.absent + self.incomplete.len() >= writes_min;
+        if !self.has_new_loss || !may_lack_writes {
+            return NewGap::None;
         }
+
         self.incomplete.clear();
-        self.has_lost = false;
-        Some(self.oldest_kept.take())
+        self.has_new_loss = false;
+
+        match self.oldest_kept.take() {
+            Some(stamp) => NewGap::LogsBeginAt(stamp),
+            None => NewGap::NodesAbsent,
+        }
     }
 
-    /// Takes out the changes that wait for no earlier one, oldest first.
-    fn complete(&mut self) -> Vec<(NodeId, Change)> {
+    /// Takes out the changes before which no log can have another, oldest first.
+    fn take_complete(&mut self) -> Vec<(NodeId, Change)> {
         let upto = self.complete_upto();
         self.waiting.sort_by_key(|(_, change)| change.stamp);
-        let later = self.waiting.split_off(self.waiting.partition_point(|(_, change)| change.stamp <= upto));
+
+        let complete_count = self.waiting.partition_point(|(_, change)| change.stamp <= upto);
+        let later = self.waiting.split_off(complete_count);
         std::mem::replace(&mut self.waiting, later)
     }
 }
@@ -195,28 +264,31 @@ mod tests {
 
     #[test]
     fn changes_come_in_the_order_of_their_stamps() {
-        let mut reading = Reading::new(vec![NodeId(1), NodeId(2), NodeId(3)], Witnesses::all(2), 0, 5);
-        reading.take(NodeId(1), page(&[6, 9], true));
-        reading.take(NodeId(2), page(&[7, 12], true));
-        reading.take(NodeId(3), page(&[8, 20], false));
-        assert_eq!(stamps(&reading.complete()), [6, 7, 8, 9]);
-        assert_eq!(reading.next(), [(NodeId(1), 9)], "the others wait for it");
-        reading.take(NodeId(1), None);
-        assert_eq!((stamps(&reading.complete()), reading.next()), (vec![12], vec![(NodeId(2), 12)]));
-        reading.take(NodeId(2), page(&[13], false));
-        assert_eq!((stamps(&reading.complete()), reading.next()), (vec![13, 20], vec![]));
-        assert_eq!((reading.gap(2), reading.gap(1), reading.gap(1)), (None, Some(None), None));
+        let mut merger = LogMerger::new(vec![NodeId(1), NodeId(2), NodeId(3)], Witnesses::all(2), 0, 5);
+        merger.add_page(NodeId(1), page(&[6, 9], true));
+        merger.add_page(NodeId(2), page(&[7, 12], true));
+        merger.add_page(NodeId(3), page(&[8, 20], false));
+        assert_eq!(stamps(&merger.take_complete()), [6, 7, 8, 9]);
+        assert_eq!(merger.furthest_behind(), [(NodeId(1), 9)], "the others wait for it");
+        merger.add_page(NodeId(1), None);
+        assert_eq!((stamps(&merger.take_complete()), merger.furthest_behind()), (vec![12], vec![(NodeId(2), 12)]));
+        merger.add_page(NodeId(2), page(&[13], false));
+        assert_eq!((stamps(&merger.take_complete()), merger.furthest_behind()), (vec![13, 20], vec![]));
+        assert_eq!(
+            (merger.take_gap(2), merger.take_gap(1), merger.take_gap(1)),
+            (NewGap::None, NewGap::NodesAbsent, NewGap::None)
+        );
     }
 
     #[test]
     fn each_loss_while_a_slow_client_reads_is_a_gap() {
-        let mut reading = Reading::new(vec![NodeId(1), NodeId(2), NodeId(3)], Witnesses::all(2), 0, 5);
+        let mut merger = LogMerger::new(vec![NodeId(1), NodeId(2), NodeId(3)], Witnesses::all(2), 0, 5);
         for since in [1_000_000, 2_000_000] {
-            for (node, is_gap) in [(1, None), (2, Some(Some(since))), (3, None)] {
-                reading.take(NodeId(node), Some(ChangePage { since, upto: since, ..ChangePage::default() }));
-                assert_eq!(reading.gap(2), is_gap);
+            for (node, is_gap) in [(1, NewGap::None), (2, NewGap::LogsBeginAt(since)), (3, NewGap::None)] {
+                merger.add_page(NodeId(node), Some(ChangePage { since, upto: since, ..ChangePage::default() }));
+                assert_eq!(merger.take_gap(2), is_gap);
             }
-            reading.incomplete.clear();
+            merger.incomplete.clear();
         }
     }
 }

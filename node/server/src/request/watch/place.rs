@@ -1,101 +1,125 @@
-//! The place from which a watch goes on, and its forms as text (docs/decisions/0092-changes-that-are-kept.md).
+//! The position from which a client resumes a watch, and its forms as a number and as text
+//! (docs/decisions/0092-changes-that-are-kept.md).
+//!
+//! Every change has a *stamp*, a time in µs from the node that stored it. Without a change feed, an id is simply a
+//! stamp. With one, the id encodes a [`Point`], and is valid only in the *period* for which the feed has been running:
+//!
+//! ```text
+//! id = stamp * 1000 + (start of the period in µs) % 1000 + tie number
+//! ```
+//!
+//! The *tie number* is 0, unless the point lies between several changes that have the same stamp. Released clients
+//! accept only a number as the id, so anything more goes into a [`Cursor`], which they get in the field `resume`.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// An id of kept changes is a stamp times this, plus the last digits of the time at which the period began. So no id of the
-/// logs in memory is mistaken for one, and hardly any that another cluster has given out during the period.
+/// The factor for the stamp in an id of a change feed. Because of it, no id of the logs in memory is mistaken for such
+/// an id. Because the last digits depend on the period, hardly any id from another cluster is accepted either.
 const ID_SCALE: u64 = 1_000;
-/// No stamp reaches this before the year 5000, and the ids of kept changes have been above it since 1973.
+/// No stamp reaches this before the year 5000, and the ids of change feeds have been above it since 1973.
 const FEED_ID_MIN: u64 = 100_000_000_000_000_000;
-/// An id can lie between this many changes of one stamp. Each further one would let more ids of other clusters pass.
+/// An id can lie between up to this many changes of one stamp. A higher limit would accept more ids of other clusters.
 const TIED_MAX: u16 = 6;
 
-/// A point in the order of the changes. Disks give out stamps on their own, so changes of several keys can share one. These
-/// are ordered by their keys.
+/// A point in the order of the changes. Each disk gives out its own stamps, so changes of several keys can share one.
+/// Such *tied* changes are ordered by their keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Point {
     /// All changes up to this stamp come before the point.
     pub(super) stamp: u64,
-    /// So do this many of the next stamp.
+    /// So do this many changes of the next stamp.
     passed: u16,
-    /// How many changes the next stamp had. 0 if none was passed.
+    /// How many changes the next stamp had. It is 0 if `passed` is.
     tied: u16,
 }
 
 impl Point {
+    /// The point after all changes with this stamp.
     pub(super) fn after(stamp: u64) -> Self {
         Self { stamp, passed: 0, tied: 0 }
     }
 
     /// The point before the change with this index, among the `tied` ones of a stamp.
     pub(super) fn before(stamp: u64, index: usize, tied: usize) -> Self {
-        let whole = Self::after(stamp.saturating_sub(1));
+        let before_all = Self::after(stamp.saturating_sub(1));
         match (u16::try_from(index), u16::try_from(tied)) {
-            (Ok(passed @ 1..), Ok(tied)) => Self { passed, tied, ..whole },
-            _ => whole,
+            (Ok(passed), Ok(tied)) if passed > 0 => Self { passed, tied, ..before_all },
+            _ => before_all,
         }
     }
 
-    /// Whether a reading from this point leaves out the change with this index, among the `tied` ones of a stamp. If one of
-    /// them has gone since, the indexes mean other keys, so none is left out.
+    /// Whether a client that resumes from this point already has the change with this index, among the `tied` ones of a
+    /// stamp.
     pub(super) fn skips(self, stamp: u64, index: usize, tied: usize) -> bool {
-        stamp.checked_sub(1) == Some(self.stamp) && tied == usize::from(self.tied) && index < usize::from(self.passed)
+        let is_next_stamp = stamp.checked_sub(1) == Some(self.stamp);
+
+        // If one of the tied changes has gone since, the indexes stand for other keys, so none can be skipped.
+        let are_same_changes = tied == usize::from(self.tied);
+
+        is_next_stamp && are_same_changes && index < usize::from(self.passed)
     }
 
-    /// The id in the period that began at this time. Among too many changes of one stamp, it is the id before them.
+    /// The id of this point in the period that began at this time. If the point lies among more than [`TIED_MAX`]
+    /// changes of one stamp, it is the id before all of them.
     pub(super) fn id(self, began_us: u64) -> u64 {
-        let tie = ties().position(|tie| tie == (self.passed, self.tied)).unwrap_or(0);
-        self.stamp.saturating_mul(ID_SCALE).saturating_add(began_us % ID_SCALE + tie as u64)
+        let tie_number = ties().position(|tie| tie == (self.passed, self.tied)).unwrap_or(0);
+        let last_digits = began_us % ID_SCALE + tie_number as u64;
+
+        self.stamp.saturating_mul(ID_SCALE).saturating_add(last_digits)
     }
 
-    /// `None` if the id is not of this period.
+    /// The inverse of [`id`](Self::id). Returns `None` if the id is not of this period.
     pub(super) fn of_id(id: u64, began_us: u64) -> Option<Self> {
-        let number = id.checked_sub(began_us % ID_SCALE)?;
-        let (passed, tied) = ties().nth((number % ID_SCALE) as usize)?;
-        Some(Self { stamp: number / ID_SCALE, passed, tied })
+        let without_period = id.checked_sub(began_us % ID_SCALE)?;
+        let tie_number = (without_period % ID_SCALE) as usize;
+
+        let (passed, tied) = ties().nth(tie_number)?;
+        Some(Self { stamp: without_period / ID_SCALE, passed, tied })
     }
 }
 
-/// `passed` and `tied`, in the order of the numbers that they add to an id. Release 0.3.0 has only the first.
+/// The pairs of `passed` and `tied`, in the order of their tie numbers: (0, 0), (1, 2), (1, 3), (2, 3), (1, 4) and so
+/// on. Release 0.3.0 has only the first.
 fn ties() -> impl Iterator<Item = (u16, u16)> {
-    std::iter::once((0, 0)).chain((2..=TIED_MAX).flat_map(|tied| (1..tied).map(move |passed| (passed, tied))))
+    let between_changes = (2..=TIED_MAX).flat_map(|tied| (1..tied).map(move |passed| (passed, tied)));
+    std::iter::once((0, 0)).chain(between_changes)
 }
 
 /// How far a client has got with the changes of certain members. While a replica is away, that is further than its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Cursor {
     pub(super) point: Point,
-    /// A hash of the members. Others may have changes before the point that the client lacks.
+    /// A hash of those members. Other members may have changes before the point that the client lacks.
     pub(super) members: u64,
 }
 
-/// All that a client needs to go on. As text, it is an id or the field `resume` of an event.
+/// All that a client needs to resume. As text, it is an id or the field `resume` of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WatchPosition {
-    /// The client has everything up to this id, whichever members answer.
+    /// The client has everything up to this id, whichever members respond.
     pub id: u64,
     pub(super) cursor: Option<Cursor>,
 }
 
 impl WatchPosition {
-    /// The place that says no more than its id.
+    /// The position that consists only of an id.
     pub fn of_id(id: u64) -> Self {
         Self { id, cursor: None }
     }
 
-    /// The place of the same client once it has got another id.
+    /// The position of the same client once it has got another id. The cursor is dropped if the id has passed it.
     #[must_use]
     pub fn with_id(self, id: u64) -> Self {
         Self { id, cursor: self.cursor.filter(|cursor| cursor.point.stamp >= id / ID_SCALE) }
     }
 
-    /// Whether it is a place among kept changes.
+    /// Whether it is a position in a change feed.
     pub fn is_from_feed(&self) -> bool {
         self.id >= FEED_ID_MIN
     }
 
-    /// Whether a client gets fewer retries from this place than from its id.
+    /// Whether a client gets fewer repeated events from this position than from its id alone.
     pub fn is_beyond_id(&self) -> bool {
         self.cursor.is_some()
     }
@@ -116,17 +140,27 @@ impl FromStr for WatchPosition {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
-        let number = |part: &str| part.parse().ok().filter(|_| part.bytes().all(|byte| byte.is_ascii_digit()));
-        let small = |number| u16::try_from(number).map_err(drop);
-        match text.split('-').map(number).collect::<Option<Vec<u64>>>().ok_or(())?[..] {
+        let numbers: Vec<u64> = text.split('-').map(parse_digits).collect::<Result<_, _>>()?;
+
+        match numbers[..] {
             [id] => Ok(Self::of_id(id)),
             [id, stamp, passed, tied, members] => {
-                let point = Point { stamp, passed: small(passed)?, tied: small(tied)? };
+                let passed = u16::try_from(passed).map_err(drop)?;
+                let tied = u16::try_from(tied).map_err(drop)?;
+                let point = Point { stamp, passed, tied };
                 Ok(Self { id, cursor: Some(Cursor { point, members }) })
             }
             _ => Err(()),
         }
     }
+}
+
+/// Parses a number that consists only of digits. `parse` alone would also accept a plus sign.
+fn parse_digits(text: &str) -> Result<u64, ()> {
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(());
+    }
+    text.parse().map_err(drop)
 }
 
 #[cfg(test)]

@@ -1,7 +1,9 @@
-//! What a node with watchers asks another one, and the answer (docs/internals/peers.md).
+//! The message with which a node that has watchers polls another node's logs of writes, and its encoding
+//! (docs/internals/peers.md).
 //!
-//! From cluster version 7 on, a question ends with a request for expiries. Only then does the answer have them. It ends
-//! with the time of expiry, if any, for each of its changes.
+//! From cluster version 7 on, the logs can also report expiries. Older nodes do not know of them, so both additions
+//! come at the end of the message. The request ends with a byte that asks for expiries. Only then does the response
+//! include them, and it ends with the time of expiry, if any, for each of its changes.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -9,9 +11,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::log::{ChangePage, Question};
+use super::log::{ChangePage, LogRequest};
 use crate::control::messages::WATCH_LIMIT;
 use crate::control::{ControlMessage, Payload, RawPayload};
+
+/// The last byte of a request that asks for expiries.
+const WITH_EXPIRIES: u8 = 1;
 
 /// The control message that requests the changes of watched buckets.
 pub(crate) struct WatchMessage;
@@ -24,11 +29,11 @@ impl ControlMessage for WatchMessage {
     type Response = RawPayload;
 }
 
-/// What a node asks another one.
+/// A request for one page of the log of each watched bucket.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct WatchQuestion {
-    pub(super) questions: Vec<Question>,
-    /// Whether the answer may wait for a change.
+    pub(super) requests: Vec<LogRequest>,
+    /// Whether the response may wait for a change.
     pub(super) waits: bool,
     pub(super) with_expiries: bool,
 }
@@ -46,30 +51,44 @@ impl Payload for WatchQuestion {
 
 impl WatchQuestion {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut bytes = encoded(&(&self.questions, self.waits));
-        bytes.extend(self.with_expiries.then_some(1));
+        let mut bytes = encoded(&(&self.requests, self.waits));
+        if self.with_expiries {
+            bytes.push(WITH_EXPIRIES);
+        }
         bytes
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let ((questions, waits), rest) = postcard::take_from_bytes(bytes).ok()?;
-        Some(Self { questions, waits, with_expiries: rest.first() == Some(&1) })
+        let ((requests, waits), rest) = postcard::take_from_bytes(bytes).ok()?;
+        Some(Self { requests, waits, with_expiries: rest.first() == Some(&WITH_EXPIRIES) })
     }
 
+    /// Encodes the response to this request.
     pub(crate) fn encode_answer(&self, mut pages: Vec<Option<ChangePage>>) -> Vec<u8> {
         if !self.with_expiries {
-            pages.iter_mut().flatten().for_each(|page| page.changes.retain(|change| change.expired_us.is_none()));
+            for page in pages.iter_mut().flatten() {
+                page.changes.retain(|change| change.expired_us.is_none());
+            }
             return encoded(&pages);
         }
-        let times: Vec<_> = pages.iter().flatten().flat_map(|page| &page.changes).map(|it| it.expired_us).collect();
-        encoded(&(pages, times))
+
+        let changes = pages.iter().flatten().flat_map(|page| &page.changes);
+        let expiry_times: Vec<_> = changes.map(|change| change.expired_us).collect();
+        encoded(&(pages, expiry_times))
     }
 
+    /// Decodes the response to this request. Returns `None` if it is malformed.
     pub(crate) fn decode_answer(&self, bytes: &[u8]) -> Option<Vec<Option<ChangePage>>> {
         let (mut pages, rest): (Vec<Option<ChangePage>>, _) = postcard::take_from_bytes(bytes).ok()?;
-        let times: Vec<Option<u64>> = if self.with_expiries { postcard::from_bytes(rest).ok()? } else { Vec::new() };
+        if !self.with_expiries {
+            return Some(pages);
+        }
+
+        let expiry_times: Vec<Option<u64>> = postcard::from_bytes(rest).ok()?;
         let changes = pages.iter_mut().flatten().flat_map(|page| &mut page.changes);
-        changes.zip(times).for_each(|(change, expired_us)| change.expired_us = expired_us);
+        for (change, expired_us) in changes.zip(expiry_times) {
+            change.expired_us = expired_us;
+        }
         Some(pages)
     }
 }
@@ -88,7 +107,8 @@ mod tests {
         let change = |expired_us| Change { stamp: 7, key: "k".into(), object: "o".into(), expired_us };
         let page = ChangePage { changes: vec![change(Some(5)), change(None)], ..ChangePage::default() };
         let exchange = |with_expiries| {
-            let question = WatchQuestion { questions: vec![("b".into(), 3)], waits: true, with_expiries };
+            let requests = vec![LogRequest { scope: "b".into(), after: 3 }];
+            let question = WatchQuestion { requests, waits: true, with_expiries };
             assert_eq!(WatchQuestion::decode(&question.encode()).as_ref(), Some(&question));
             let answer = question.encode_answer(vec![None, Some(page.clone())]);
             let changes = question.decode_answer(&answer).unwrap().pop().flatten().unwrap().changes;

@@ -1,4 +1,8 @@
-//! What one client gets of a watched bucket.
+//! The start of a client's watch, and its stream of live events.
+//!
+//! All clients that watch the same scope, a bucket or one partition of it, share a `WatchedBucket`. The first of them
+//! creates it, which makes the members begin to log the scope's writes. A [`Subscription`] is returned only once enough
+//! members do so, because a write before that would be missed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,11 +11,11 @@ use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::time::{Instant, timeout};
 
-use super::{Position, Scope, WatchEvent, WatchRefused, WatchedBucket, Watches};
+use super::{LogPosition, Scope, WatchEvent, WatchRefused, WatchedBucket, Watches};
 
 /// Maximum number of watched buckets and partitions.
 const SCOPES_MAX: usize = 1_000;
-/// Time limit until all members note the writes of a bucket.
+/// Time limit until all members log the writes of a bucket.
 const BEGIN_MAX: Duration = Duration::from_secs(2);
 
 /// The events of a bucket for one client.
@@ -30,44 +34,55 @@ impl Watches {
     }
 
     pub(super) async fn subscribe_to(self: &Arc<Self>, scope: Scope) -> Result<Subscription, WatchRefused> {
-        let bucket = self.watched_in(&scope)?;
-        self.follow_witnesses(&scope, &bucket);
+        let bucket = self.get_or_watch(&scope)?;
+        self.update_witnesses(&scope, &bucket);
+
         let mut progress = bucket.progress.subscribe();
         let begun = async {
             while !bucket.state.lock().has_begun(|node| self.is_down(node)) {
-                // The sender lives as long as the bucket.
+                // This cannot fail, because the sender lives as long as the bucket.
                 let _ = progress.changed().await;
             }
         };
-        // A member that does not answer is down, or will be soon.
+
+        // A timeout is no failure. A member that does not respond is down, or will be soon.
         let _ = timeout(BEGIN_MAX, begun).await;
         self.until_feed_begins(&scope, &bucket).await?;
-        let (events, id) = {
-            let mut state = bucket.state.lock();
-            if !state.has_enough(Position::notes_writes) {
-                return Err(WatchRefused::Unreachable);
-            }
-            if bucket.events.receiver_count() == 0 {
-                state.pass_absent();
-            }
-            (bucket.events.subscribe(), state.id)
-        };
+
+        let mut state = bucket.state.lock();
+        if !state.has_enough(LogPosition::is_logging) {
+            return Err(WatchRefused::Unreachable);
+        }
+        if !bucket.has_watchers() {
+            state.pass_absent();
+        }
+
+        // Both are taken under the lock, so that no event falls between the id and the receiver.
+        let events = bucket.events.subscribe();
+        let id = state.id;
+        drop(state);
+
         Ok(Subscription { scope, bucket, events, id })
     }
 
-    /// What all watchers of a scope share. The first one begins it.
-    fn watched_in(self: &Arc<Self>, scope: &Scope) -> Result<Arc<WatchedBucket>, WatchRefused> {
+    /// Returns what all watchers of a scope share, and creates it for the first of them.
+    fn get_or_watch(self: &Arc<Self>, scope: &Scope) -> Result<Arc<WatchedBucket>, WatchRefused> {
         let mut watched = self.watched.lock();
         if !watched.contains_key(scope) {
             if watched.len() >= SCOPES_MAX {
                 return Err(WatchRefused::Full);
             }
-            watched.insert(scope.clone(), WatchedBucket::new(&self.members()));
-            self.own.spawn(rondo_host::task(self.clone().follow_feed(scope.clone(), Arc::downgrade(&watched[scope]))));
+
+            let bucket = WatchedBucket::new(&self.members());
+            let follow_feed = self.clone().follow_feed(scope.clone(), Arc::downgrade(&bucket));
+            watched.insert(scope.clone(), bucket);
+
+            self.own_runtime.spawn(rondo_host::task(follow_feed));
             self.added.send_replace(());
         }
+
         let bucket = watched[scope].clone();
-        bucket.state.lock().used = Instant::now();
+        bucket.state.lock().last_used = Instant::now();
         Ok(bucket)
     }
 }
@@ -83,25 +98,26 @@ impl Subscription {
         self.events.try_recv()
     }
 
-    /// Whether too many witnesses are out of reach. The client then learns more at another node.
+    /// Whether too many of the members that the watch depends on are out of reach. The client should then try another
+    /// node.
     pub fn is_cut_off(&self) -> bool {
-        !self.bucket.state.lock().has_enough(Position::is_in_reach)
+        !self.bucket.state.lock().has_enough(LogPosition::is_in_reach)
     }
 
-    /// Whether it does without the kept changes of its bucket. Its events then need not be on a majority of the replicas.
+    /// Whether it does without its bucket's change feed. Its events then need not be on a majority of the replicas.
     pub fn is_provisional(&self) -> bool {
         self.scope.is_provisional
     }
 
-    /// The id of the next event, if the bucket keeps its changes.
+    /// The id of the next event, if the bucket has a change feed.
     pub fn feed_id(&self) -> Option<u64> {
         let state = self.bucket.state.lock();
-        state.feed.map(|_| state.id)
+        if state.feed.is_some() { Some(state.id) } else { None }
     }
 
-    /// The stamp up to which everything was received. `None` while events wait.
+    /// The stamp up to which the client has received everything. `None` while events are queued for it.
     pub fn received_upto(&self) -> Option<u64> {
         let id = self.bucket.state.lock().id;
-        self.events.is_empty().then_some(id)
+        if self.events.is_empty() { Some(id) } else { None }
     }
 }

@@ -1,9 +1,13 @@
-//! The members whose logs a watch depends on.
+//! The *witnesses* of a watch: the members whose logs of writes it depends on.
 //!
-//! Members of a region in which the bucket has no replicas are never among them. For one partition, only its replicas are.
+//! A watch learns of a write if it can read the log of one member that has stored it. So it must know which members may
+//! have the writes of its scope, and how many of them have each acknowledged write. Two kinds of member are left out:
 //!
-//! If a bucket reads and writes with `local-quorum`, these are the members of this node's site. They also log the writes of other
-//! sites, as soon as those arrive. So the watch goes on without a gap while the site is cut off.
+//! - *Outsiders* have no keys of the scope. The bucket has no replicas in their region, or the scope is a single
+//!   partition of which they are not replicas.
+//! - *Far* members are those of other sites, if the bucket reads and writes with `local-quorum`. The members of this
+//!   node's site also log the writes of other sites, as soon as those arrive. So the watch goes on without a gap while
+//!   the site is cut off.
 
 use std::collections::BTreeSet;
 
@@ -15,68 +19,77 @@ use rondo_simulation::mutant;
 
 use super::Scope;
 
+/// The witnesses of a scope. They are all members except the `far` ones and the `outsiders`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Witnesses {
     /// The members of other sites, if a watch goes on without them.
     far: Vec<NodeId>,
-    /// The members that own no keys of the scope: the bucket has no places in their region, or others own the partition.
+    /// The members that have no keys of the scope.
     outsiders: Vec<NodeId>,
-    /// How many of them have every acknowledged write, unless a request asked for fewer.
+    /// How many witnesses have each acknowledged write, unless its request asked for fewer.
     pub(super) writes_min: usize,
-    /// For one partition: how many of them a read needs, if that is a number.
+    /// For a scope of one partition, how many witnesses a read needs, if that is a fixed number.
     reads_min: Option<usize>,
 }
 
 impl Witnesses {
+    /// All members are witnesses.
     pub(super) fn all(writes_min: usize) -> Self {
         Self { far: Vec::new(), outsiders: Vec::new(), writes_min, reads_min: None }
     }
 
-    /// With regions or `local-quorum`, this looks at every partition.
+    /// The witnesses of a scope. With regions or `local-quorum`, this looks at every partition.
     pub(super) fn of(view: &View, scope: &Scope, bucket: &Bucket) -> Self {
         let n = view.replication(&scope.bucket, bucket.first_n());
-        let replicas = usize::from(n.before.min(n.after).min(bucket.n).get()).min(view.topology().members().len());
-        let places = Some(view.topology().places()).filter(|places| !places.is_empty());
-        let replicas = places.map_or(replicas, |places| places.total().min(replicas));
+        let replicas = fewest_replicas(view, n, bucket);
+
         let witnesses = match bucket.w {
             ConsistencyLevel::Count(w) => Self::all(replicas.min(w.into())),
             ConsistencyLevel::One => Self::all(1),
             ConsistencyLevel::LocalQuorum => Self::of_local_writes(view, n, bucket),
             _ => Self::all(replicas / 2 + 1),
         };
+
         let reads_min = match bucket.quorum {
             _ if scope.is_whole() || bucket.is_linearizable() => None,
             QuorumKind::Strict => bucket.r.count(bucket.n).map(usize::from),
             QuorumKind::Sloppy => Some(1),
         };
+
         Self { outsiders: outsiders(view, scope, n), reads_min, ..witnesses }
     }
 
-    /// How many members have every acknowledged write of any site.
+    /// How many members have each acknowledged write, in whichever site it was made.
     pub(super) fn writes_min_anywhere(view: &View, scope: &Scope, bucket: &Bucket) -> usize {
-        Self::of(view, scope, &Bucket { r: ConsistencyLevel::Quorum, ..bucket.clone() }).writes_min
+        // If reads are not local, no site is left out.
+        let with_global_reads = Bucket { r: ConsistencyLevel::Quorum, ..bucket.clone() };
+        Self::of(view, scope, &with_global_reads).writes_min
     }
 
+    /// The witnesses of a bucket that writes with `local-quorum`.
     fn of_local_writes(view: &View, n: Replication, bucket: &Bucket) -> Self {
-        let (topology, own) = (view.topology(), site(view.topology(), view.this()));
-        let is_near = |node: &NodeId| site(topology, *node) == own;
-        let placements = || (0..view.partitions().get()).map(|partition| view.placement_of(PartitionId(partition), n));
-        let fewest = |site: &str| {
-            let required = |placement| Quorum::of(topology, &placement, (LevelUse::Write, bucket.w), site).required();
-            placements().map(required).min().map_or(1, usize::from)
-        };
-        if bucket.is_local() && placements().all(|placement| placement.read_set().iter().any(is_near)) {
+        let topology = view.topology();
+        let own_site = site(topology, view.this());
+        let is_near = |node: &NodeId| site(topology, *node) == own_site;
+
+        // This site is enough if reads are local too, and it has a replica of every partition.
+        let mut placements = view.partitions().all().map(|partition| view.placement_of(partition, n));
+        if bucket.is_local() && placements.all(|placement| placement.read_set().iter().any(is_near)) {
             let far = topology.members().iter().map(|member| member.id).filter(|node| !is_near(node)).collect();
-            return Self { far, ..Self::all(fewest(own)) };
+            return Self { far, ..Self::all(smallest_write_quorum(view, n, bucket, own_site)) };
         }
-        Self::all(sites(topology, |_| true).into_iter().map(fewest).min().unwrap_or(1))
+
+        // Otherwise the watch must see the writes of the site in which a write needs the fewest replicas.
+        let quorums = sites(topology, |_| true).into_iter().map(|site| smallest_write_quorum(view, n, bucket, site));
+        Self::all(quorums.min().unwrap_or(1))
     }
 
-    /// Whether a watch can go on with this many out of all witnesses: with half of them, or with those that a read needs.
+    /// Whether a watch can go on with `count` out of `all` witnesses. It needs half of them, or as many as a read.
     pub(super) fn are_enough(&self, count: usize, all: usize) -> bool {
         2 * count >= all || self.reads_min.is_some_and(|min| count >= min)
     }
 
+    /// Whether a member is a witness.
     pub(super) fn has(&self, node: NodeId) -> bool {
         self.may_own_keys(node) && !self.far.contains(&node)
     }
@@ -87,20 +100,41 @@ impl Witnesses {
     }
 }
 
+/// The lowest number of replicas that a key of the bucket may have, also while its N is changing.
+fn fewest_replicas(view: &View, n: Replication, bucket: &Bucket) -> usize {
+    let lowest_n = n.before.min(n.after).min(bucket.n);
+    let replicas = usize::from(lowest_n.get()).min(view.topology().members().len());
+
+    let replica_slots = view.topology().places();
+    if replica_slots.is_empty() { replicas } else { replica_slots.total().min(replicas) }
+}
+
+/// The fewest replicas that a write made in this site needs, in any partition.
+fn smallest_write_quorum(view: &View, n: Replication, bucket: &Bucket, site: &str) -> usize {
+    let quorums = (0..view.partitions().get()).map(|partition| {
+        let placement = view.placement_of(PartitionId(partition), n);
+        Quorum::of(view.topology(), &placement, (LevelUse::Write, bucket.w), site).required()
+    });
+    quorums.min().map_or(1, usize::from)
+}
+
+/// The members that have no keys of the scope.
 fn outsiders(view: &View, scope: &Scope, n: Replication) -> Vec<NodeId> {
+    let members = view.topology().members();
     if let Some(partition) = scope.partition(view.partitions()) {
-        let (holders, members) = (view.holders(partition, n), view.topology().members());
+        let holders = view.holders(partition, n);
         return members.iter().map(|member| member.id).filter(|node| !holders.contains(node)).collect();
     }
-    if view.topology().places().is_empty() || mutant("depends on all members") {
+
+    // Unless replica slots are assigned to regions, any member may have keys of a bucket.
+    if view.topology().places().is_empty() {
         return Vec::new();
     }
+    if mutant("depends on all members") {
+        return Vec::new();
+    }
+
     let replicas = view.partitions().all().flat_map(|partition| view.holders(partition, n));
     let regions = BTreeSet::from_iter(replicas.map(|replica| view.region(replica)));
-    view.topology()
-        .members()
-        .iter()
-        .filter(|member| !regions.contains(&member.region()))
-        .map(|member| member.id)
-        .collect()
+    members.iter().filter(|member| !regions.contains(&member.region())).map(|member| member.id).collect()
 }

@@ -1,4 +1,7 @@
-//! What a client has missed in a bucket that keeps its changes.
+//! Gives a client that resumes a watch the events that it has missed, in a bucket with a change feed.
+//!
+//! A [`FeedReader`] reads the members' disks from the client's position on, one round of pages at a time. A [`Backlog`]
+//! turns their changes into events, each with the [`Point`] in the order of changes from which the client can resume.
 
 use std::sync::Arc;
 
@@ -9,13 +12,15 @@ use tokio::time::sleep;
 use super::super::backlog::{Backlog, Reporting};
 use super::super::place::{Cursor, Point, WatchPosition};
 use super::super::{FAILED_PAUSE, Missed, Scope, WatchEvent, Watches};
-use super::reading::{Reading, Round};
+use super::reading::{FeedReader, FeedRound};
 
-/// How often in a row too few replicas may answer before a client is sent away. A node's view of a move can lag.
+/// How many rounds in a row may fail for lack of replicas before the client is sent away. A few are retried because a
+/// node may learn late that a partition has moved.
 const FAILURES_MAX: usize = 10;
 
 impl Watches {
-    /// Reads what a client has missed of the keys with this prefix.
+    /// Sends to `parts` what a client has missed of the keys with this prefix. If too few replicas respond, it ends
+    /// without sending [`Missed::End`].
     pub(in super::super) async fn read_feed(
         self: Arc<Self>,
         scope: Scope,
@@ -24,54 +29,78 @@ impl Watches {
         parts: mpsc::Sender<Missed>,
     ) -> Result<(), SendError<Missed>> {
         let Some(began_us) = self.period_of(&scope) else { return Ok(()) };
-        let mut reading = Reading::new(self.clone(), scope.clone(), began_us).of_prefix(prefix);
-        let (mut backlog, mut failures) = (None, 0);
+        let mut reader = FeedReader::new(self.clone(), scope.clone(), began_us).of_prefix(prefix);
+
+        // There is no backlog until the first round has succeeded.
+        let mut backlog = None;
+        let mut failures = 0;
+
         while failures < FAILURES_MAX && !parts.is_closed() {
-            let round = if backlog.is_some() { reading.next().await } else { reading.begin_after(after).await };
-            failures = if round.is_some() { 0 } else { failures + 1 };
-            let begin = || Backlog::new(Reporting::LatestState, reading.start());
-            match round {
-                None => sleep(FAILED_PAUSE).await,
-                Some(Round::Gap) => {
-                    backlog = Some(begin());
-                    parts.send(Missed::Gap(reading.progress().id)).await?;
-                }
-                Some(Round::Changes { changes, has_more }) => {
-                    let mut rest = backlog.take().unwrap_or_else(begin);
-                    rest.add(&changes, &self.evaluate(&scope));
-                    drop(changes);
-                    let (read_upto, place_of) = (reading.read_upto(), self.places(&reading));
-                    // At the end all events are due. If reads do not show a write yet, further replicas will get entries for it.
-                    let due = rest.events(if has_more { read_upto } else { u64::MAX }, read_upto);
-                    let events = Vec::from_iter(due.into_iter().map(|(event, point)| {
-                        let place = place_of(point);
-                        (Arc::new(WatchEvent { id: place.id, is_from_feed: true, ..event }), place)
-                    }));
-                    let place = place_of(rest.point(read_upto));
-                    let is_silent = events.is_empty() && has_more;
-                    parts.send(if is_silent { Missed::Passed(place) } else { Missed::Events(events) }).await?;
-                    if !has_more {
-                        return parts.send(Missed::End(place, Box::new(rest.into_sent()))).await;
-                    }
-                    backlog = Some(rest);
-                }
+            let round = if backlog.is_some() { reader.next().await } else { reader.begin_after(after).await };
+            let Some(round) = round else {
+                failures += 1;
+                sleep(FAILED_PAUSE).await;
+                continue;
+            };
+            failures = 0;
+
+            let FeedRound::Changes { changes, has_more } = round else {
+                backlog = Some(Backlog::new(Reporting::LatestState, reader.start()));
+                parts.send(Missed::Gap(reader.progress().id)).await?;
+                continue;
+            };
+
+            let mut pending = backlog.take().unwrap_or_else(|| Backlog::new(Reporting::LatestState, reader.start()));
+            pending.add(&changes, &self.visibility_check(&scope));
+            drop(changes);
+
+            // At the end of the feed, all events are due. If reads do not show a write yet, further replicas will get
+            // entries for it later.
+            let read_upto = reader.read_upto();
+            let now_us = if has_more { read_upto } else { u64::MAX };
+            let position_at = self.resume_positions(&reader);
+            let events = Vec::from_iter(pending.events(now_us, read_upto).into_iter().map(|(event, point)| {
+                let position = position_at(point);
+                (Arc::new(WatchEvent { id: position.id, is_from_feed: true, ..event }), position)
+            }));
+
+            let position = position_at(pending.point(read_upto));
+            let part = if events.is_empty() && has_more { Missed::Passed(position) } else { Missed::Events(events) };
+            parts.send(part).await?;
+
+            if !has_more {
+                return parts.send(Missed::End(position, Box::new(pending.into_sent()))).await;
             }
+            backlog = Some(pending);
         }
+
         Ok(())
     }
 
-    /// Gives the place of a client that has the events before a point, after the last round of this reading.
-    fn places(&self, reading: &Reading) -> impl Fn(Point) -> WatchPosition + use<> {
+    /// Returns a function that gives the position of a client that has the events before a point. It is valid for the
+    /// reader's last round.
+    fn resume_positions(&self, reader: &FeedReader) -> impl Fn(Point) -> WatchPosition + use<> {
         let view = self.membership.now().view.clone();
-        let has_exact_places = view.is_some_and(|view| view.cluster_version() >= ClusterVersion::EXACT_PLACES);
-        let (began_us, members) = (reading.progress().began_us, reading.answered());
-        let (first_stamp, lag) = (reading.first_stamp(), reading.lag());
+        let has_exact_positions = view.is_some_and(|view| view.cluster_version() >= ClusterVersion::EXACT_PLACES);
+
+        let began_us = reader.progress().began_us;
+        let members = reader.responders_hash();
+        let first_stamp = reader.first_stamp();
+        let lag = reader.lag();
+
         move |point| {
-            // While a replica is away, each id stays as far behind its point as the reading does.
-            let whole = Point::after(point.stamp.saturating_sub(lag).max(first_stamp));
-            let id = if has_exact_places && lag == 0 { point } else { whole }.id(began_us);
-            let is_beyond_id = has_exact_places && Point::of_id(id, began_us) < Some(point);
-            WatchPosition { id, cursor: is_beyond_id.then_some(Cursor { point, members }) }
+            // While a replica is away, each id stays as far behind its point as the reader's own id does.
+            let id_point = if has_exact_positions && lag == 0 {
+                point
+            } else {
+                Point::after(point.stamp.saturating_sub(lag).max(first_stamp))
+            };
+            let id = id_point.id(began_us);
+
+            // If the id falls short of the point, a cursor records the rest.
+            let is_beyond_id = has_exact_positions && Point::of_id(id, began_us) < Some(point);
+            let cursor = if is_beyond_id { Some(Cursor { point, members }) } else { None };
+            WatchPosition { id, cursor }
         }
     }
 }

@@ -1,11 +1,15 @@
-//! Whether the pages of some members have every acknowledged write of a bucket.
+//! Decides whether the change feed pages that some members have returned contain every acknowledged write of a bucket.
 //!
-//! A write is on W replicas of its partition, so N − W + 1 of them must vouch for their pages. A replica that has copied rows
-//! of the partition without their origins can do so only together with the entries of these copies. They cost as much as the
-//! partition holds, so they are read only if the other replicas are too few.
+//! A write is on W replicas of its partition, so any N − W + 1 of them include one that has it. That many must *vouch*
+//! for their pages. A replica does so unless it has lost entries, or says that it may lack writes of the partition.
 //!
-//! A write that was not acknowledged can be on an absent replica alone. A reader learns of it when one of the replicas that it has
-//! read gets it. So an id moves only with a majority, and copies are read once a majority may have got the write as a copy.
+//! A replica may have received rows as *copies*, without the stamps of their original changes. It can then vouch only
+//! together with the entries of these copies. Reading them costs as much as the partition holds, so they are read only
+//! if the other replicas are too few.
+//!
+//! A write that was not acknowledged can be on an absent replica alone. A reader learns of it when it reaches one of
+//! the replicas that the reader has read. So an id advances only with a majority, and copies are read as soon as a
+//! majority may have got the write as a copy.
 
 use std::collections::BTreeMap;
 
@@ -15,75 +19,140 @@ use rondo_storage::store::feed::FeedPage;
 
 use super::super::Witnesses;
 
-/// The replicas that a write needs.
+/// How many replicas have each acknowledged write.
 pub(super) struct Quorums {
-    /// Those of this node's reads. Only these must answer.
+    /// The members on which this node's reads depend. Only these must respond.
     pub(super) near: Witnesses,
-    /// How many replicas have every acknowledged write, in whichever site it was made.
+    /// How many replicas have each acknowledged write, in whichever site it was made.
     pub(super) writes_min: usize,
 }
 
-/// What the pages of one round are good for.
+/// What the pages of one round are good for. Each flag is set if it holds for any partition.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Coverage {
     /// So many replicas have lost entries that a write may be missing for good.
     pub(super) has_gap: bool,
-    /// A read here could show a write that the pages lack.
+    /// A read on this node could show a write that the pages lack, so the round has failed.
     pub(super) is_too_small: bool,
     /// The pages may lack an acknowledged write, so the id must stand still.
     pub(super) may_lack_writes: bool,
-    /// A replica has not answered.
+    /// A replica has not responded.
     pub(super) lacks_replica: bool,
     /// The partitions whose copies are needed, sorted.
     pub(super) copies: Vec<PartitionId>,
 }
 
+/// Counts of the replicas of one partition, by what their pages say.
+#[derive(Default)]
+struct PageCounts {
+    responded: usize,
+    /// Those that have lost entries which have not been reported yet.
+    lost_entries: usize,
+    /// Those that do not say that they may lack writes of the partition.
+    trusted: usize,
+    /// Those that are trusted and have lost no entries.
+    vouching: usize,
+    /// Those that vouch, and on which this node's reads depend.
+    vouching_near: usize,
+    /// Those that vouch without the need to read their copies.
+    vouching_without_copies: usize,
+}
+
+impl PageCounts {
+    fn of(
+        partition: PartitionId,
+        replicas: &[NodeId],
+        near: &Witnesses,
+        pages: &BTreeMap<NodeId, FeedPage>,
+        stamp: u64,
+    ) -> Self {
+        let mut counts = Self::default();
+        for replica in replicas {
+            let Some(page) = pages.get(replica) else { continue };
+
+            // A disk whose stamps stay below `stamp` has a wrong clock, so its entries come too late to be read.
+            let has_lost_entries = page.since > stamp || page.upto < stamp;
+            let is_trusted = page.untrusted.binary_search(&partition).is_err();
+
+            counts.responded += 1;
+            counts.lost_entries += usize::from(has_lost_entries);
+            counts.trusted += usize::from(is_trusted);
+
+            if is_trusted && !has_lost_entries {
+                counts.vouching += 1;
+                counts.vouching_near += usize::from(near.has(*replica));
+                counts.vouching_without_copies += usize::from(!has_copies(page, partition));
+            }
+        }
+        counts
+    }
+}
+
+fn has_copies(page: &FeedPage, partition: PartitionId) -> bool {
+    page.copied.binary_search(&partition).is_ok()
+}
+
+/// How many out of `replicas` must be read to find each write that is on `writes_min` of them: N − W + 1.
+fn needed_to_overlap(replicas: usize, writes_min: usize) -> usize {
+    replicas + 1 - writes_min.min(replicas).max(1)
+}
+
 impl Coverage {
-    /// `stamp` is the one up to which everything was reported before. `replicas` has each partition once, in order.
+    /// Evaluates the pages of one round. Everything up to `stamp` has been reported before. `partitions` has each
+    /// partition once, in order, with its replicas.
     pub(super) fn of<'a>(
-        replicas: impl Iterator<Item = (PartitionId, &'a [NodeId])>,
+        partitions: impl Iterator<Item = (PartitionId, &'a [NodeId])>,
         quorums: &Quorums,
         pages: &BTreeMap<NodeId, FeedPage>,
         stamp: u64,
     ) -> Self {
-        // A disk whose stamps stay below this one has a wrong clock, and its entries come too late.
-        let has_lost = |page: &FeedPage| page.since > stamp || page.upto < stamp;
-        let mut all = Self::default();
-        for (partition, replicas) in replicas {
-            let has = |partitions: &[PartitionId]| partitions.binary_search(&partition).is_ok();
-            let count = |counts: &dyn Fn(NodeId, &FeedPage) -> bool| {
-                replicas.iter().filter(|replica| pages.get(replica).is_some_and(|page| counts(**replica, page))).count()
-            };
-            let vouches = |page: &FeedPage| !has_lost(page) && !has(&page.untrusted);
-            let needed = |replicas: usize, writes_min: usize| replicas + 1 - writes_min.min(replicas).max(1);
-            let near = replicas.iter().filter(|replica| quorums.near.has(**replica)).count();
-            let (of_all, of_near) = (needed(replicas.len(), quorums.writes_min), needed(near, quorums.near.writes_min));
+        let skips_copies = mutant("reads no copies");
+        let mut coverage = Self::default();
 
-            all.has_gap |= replicas.len() - count(&|_, page| has_lost(page)) < of_all;
-            all.is_too_small |=
-                count(&|replica, page| quorums.near.has(replica) && vouches(page)) < of_near.min(near / 2 + 1);
-            let (majority, trusted) = (replicas.len() / 2 + 1, count(&|_, page| !has(&page.untrusted)));
-            all.may_lack_writes |= count(&|_, page| vouches(page)) < of_all || trusted < majority;
-            all.lacks_replica |= count(&|_, _| true) < replicas.len();
-            let needs_copies =
-                count(&|_, page| vouches(page) && !has(&page.copied)) < of_all.max(needed(replicas.len(), majority));
-            if needs_copies && pages.values().any(|page| has(&page.copied)) && !mutant("reads no copies") {
-                all.copies.push(partition);
+        for (partition, replicas) in partitions {
+            let counts = PageCounts::of(partition, replicas, &quorums.near, pages, stamp);
+            let majority = replicas.len() / 2 + 1;
+            let needed = needed_to_overlap(replicas.len(), quorums.writes_min);
+
+            // An absent replica may still have its entries, so it is no reason for a gap.
+            coverage.has_gap |= replicas.len() - counts.lost_entries < needed;
+            coverage.may_lack_writes |= counts.vouching < needed || counts.trusted < majority;
+            coverage.lacks_replica |= counts.responded < replicas.len();
+
+            // For the round to be of use at all, a majority of the near replicas is always enough.
+            let near = replicas.iter().filter(|replica| quorums.near.has(**replica)).count();
+            let needed_near = needed_to_overlap(near, quorums.near.writes_min).min(near / 2 + 1);
+            coverage.is_too_small |= counts.vouching_near < needed_near;
+
+            if skips_copies {
+                continue;
+            }
+            let needed_without_copies = needed.max(needed_to_overlap(replicas.len(), majority));
+            let needs_copies = counts.vouching_without_copies < needed_without_copies;
+            if needs_copies && pages.values().any(|page| has_copies(page, partition)) {
+                coverage.copies.push(partition);
             }
         }
-        all
+
+        coverage
     }
 
-    /// The stamp up to which everything is reported, if the members that have answered were read up to `read_upto`.
-    ///
-    /// An absent replica may have stored a write shortly before a second one does. A later reading that lacks the second one
-    /// must still find the entry of the first. So the stamp stays behind by the time that a write can take.
+    /// The stamp up to which everything is reported, if the members that responded have been read up to `read_upto`.
     pub(super) fn reported_upto(&self, read_upto: u64, write_span_us: u64) -> u64 {
-        match self {
-            Self { may_lack_writes: true, .. } => 0,
-            Self { lacks_replica: true, .. } => read_upto.saturating_sub(write_span_us),
-            Self { .. } => read_upto,
+        if self.may_lack_writes {
+            return 0;
         }
+
+        // While a replica is absent, the stamp stays behind by the time that a write can take. Otherwise:
+        //
+        // 1. Replica A stores a write, and goes away. The reader's id passes the stamp of that entry.
+        // 2. Replica B stores the same write under a later stamp, and the write is acknowledged.
+        // 3. The client resumes while A is back and B is away, and finds neither entry.
+        if self.lacks_replica {
+            return read_upto.saturating_sub(write_span_us);
+        }
+
+        read_upto
     }
 }
 

@@ -1,4 +1,11 @@
-//! Reads the kept changes of all members, round by round, and knows the id from which a client can go on.
+//! Reads the change feeds of all members, and works out the id from which a client can resume.
+//!
+//! Each replica records its changes on disk under its own *stamps*, which are close to its wall clock. In one *round*,
+//! the reader requests the next page from every member that may have keys of the bucket. `coverage.rs` decides whether
+//! these pages contain every acknowledged write. If so, the id advances to the stamp up to which all were read.
+//!
+//! An id is a single number for all disks, although their clocks differ. So each request carries a *floor*, the highest
+//! stamp that the reader has seen, and the member gives its later entries stamps above that floor.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,79 +20,88 @@ use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::log::Change;
-use super::super::place::{Cursor, Point, WatchPosition};
+use super::super::place::{Point, WatchPosition};
 use super::super::{Scope, Watches, Witnesses};
-use super::Progress;
+use super::FeedProgress;
 use super::coverage::{Coverage, Quorums};
 use crate::control::messages::ChangeFeedMessage;
 
-/// A question for the changes after this stamp asks only for the present one.
+/// A request for the changes after this stamp returns no changes, but still returns the member's present stamp.
 const NO_CHANGES: u64 = u64::MAX;
 
-/// How long the beginning of a reading waits for members that own no keys of the bucket.
+/// How long a reader waits at its start for the members that have no keys of the bucket.
 const OUTSIDERS_PATIENCE: Duration = Duration::from_millis(400);
 
-/// Changes with their members, in the order of their stamps.
+/// Changes with the members that have them, in the order of their stamps.
 pub(super) type Changes = Vec<(NodeId, Change)>;
+/// The pages of the members that have responded in one round.
 type Pages = BTreeMap<NodeId, FeedPage>;
 
-/// The result of asking all members once.
-pub(super) enum Round {
+/// The result of one round.
+pub(super) enum FeedRound {
     Changes {
         changes: Changes,
         has_more: bool,
     },
-    /// Writes may be missing. The reading goes on from the present.
+    /// Writes may be missing. The reader goes on from the present.
     Gap,
 }
 
-/// All calls that ask the members return `None` if too few replicas answer, and can be repeated.
-pub(super) struct Reading {
+/// The members, divided by whether they may have keys of the scope.
+struct Members {
+    replicas: Vec<NodeId>,
+    outsiders: Vec<NodeId>,
+}
+
+/// Reads the change feed of a scope. Its asynchronous methods return `None` if too few replicas respond, and can then
+/// be called again.
+pub(super) struct FeedReader {
     watches: Arc<Watches>,
     scope: Scope,
     prefix: String,
+    /// When the feed's present period began. Ids are valid only within their period.
     began_us: u64,
-    /// The client's point. Some changes of its next stamp are returned although the client has them.
+    /// Where the client resumes. The reader may return some changes of the next stamp that the client already has.
     start: Point,
-    /// The stamp of the client's id, or that of the last gap.
+    /// The stamp of the client's id, or of the last gap.
     first_stamp: u64,
-    /// Everything up to this stamp was returned.
+    /// Everything up to this stamp has been returned. It is the stamp of the reader's id.
     stamp: u64,
-    /// The same for single members, where it is higher.
+    /// How far single members have been read. An entry matters only if it is higher than `stamp`.
     positions: BTreeMap<NodeId, u64>,
+    /// How far all members that responded in the last round have been read.
     read_upto: u64,
-    /// The [hash](hash_of) of the members that have answered in the last round.
-    answered: u64,
-    /// The highest stamp of the members whose clocks agree. All are asked to go on above it, so that an id can reach it.
+    /// The [hash](hash_of_responders) of the members that responded in the last round.
+    responders_hash: u64,
+    /// The highest stamp of the members whose clocks agree. All are asked to go on above it, so an id can reach it.
     floor: u64,
-    /// The same in the last round, if most members have answered. Otherwise 0. After most clocks were set back, the stamps are
-    /// ahead of the time, and only this brings them together again.
+    /// The highest such stamp of the last round, if most members responded, and otherwise 0. A member follows it
+    /// however far it is ahead of its clock. After most clocks were set back, only this brings the stamps together.
     agreed: u64,
-    /// The members that have not answered. Further rounds do not wait for them.
+    /// The members that have not responded. Further rounds do not wait for them.
     silent: BTreeSet<NodeId>,
-    /// The partitions whose copies the last round has needed.
+    /// The partitions for which the last round also needed the entries of copied rows, sorted.
     copies: Vec<PartitionId>,
 }
 
-impl Reading {
+impl FeedReader {
+    /// Creates a reader. Call [`begin_now`](Self::begin_now) or [`begin_after`](Self::begin_after) first.
     pub(super) fn new(watches: Arc<Watches>, scope: Scope, began_us: u64) -> Self {
-        let (prefix, start, positions, silent, copies) = Default::default();
-        let (first_stamp, stamp, read_upto, answered, floor, agreed) = Default::default();
         Self {
             watches,
             scope,
-            prefix,
+            prefix: String::new(),
             began_us,
-            start,
-            first_stamp,
-            stamp,
-            positions,
-            read_upto,
-            answered,
-            floor,
-            agreed,
-            silent,
-            copies,
+            start: Point::default(),
+            first_stamp: 0,
+            stamp: 0,
+            positions: BTreeMap::new(),
+            read_upto: 0,
+            responders_hash: 0,
+            floor: 0,
+            agreed: 0,
+            silent: BTreeSet::new(),
+            copies: Vec::new(),
         }
     }
 
@@ -94,8 +110,8 @@ impl Reading {
         Self { prefix, ..self }
     }
 
-    pub(super) fn progress(&self) -> Progress {
-        Progress { began_us: self.began_us, id: Point::after(self.stamp).id(self.began_us) }
+    pub(super) fn progress(&self) -> FeedProgress {
+        FeedProgress { began_us: self.began_us, id: Point::after(self.stamp).id(self.began_us) }
     }
 
     pub(super) fn start(&self) -> Point {
@@ -106,215 +122,304 @@ impl Reading {
         self.first_stamp
     }
 
-    pub(super) fn answered(&self) -> u64 {
-        self.answered
+    pub(super) fn responders_hash(&self) -> u64 {
+        self.responders_hash
     }
 
-    /// The stamp up to which the members of the last round were read.
+    /// The stamp up to which the members of the last round have been read.
     pub(super) fn read_upto(&self) -> u64 {
         self.read_upto.max(self.stamp)
     }
 
-    /// How far the id stays behind that, because a replica is away.
+    /// How far the id stays behind [`read_upto`](Self::read_upto), because a replica is away.
     pub(super) fn lag(&self) -> u64 {
         self.read_upto() - self.stamp
     }
 
-    /// Asks the silent members again.
-    pub(super) fn forgive(&mut self) {
+    /// Makes the next round include the members that have not responded.
+    pub(super) fn retry_silent_members(&mut self) {
         self.silent.clear();
     }
 
-    /// Goes on from the present.
+    /// Positions the reader at the present.
     pub(super) async fn begin_now(&mut self) -> Option<()> {
-        let (view, keep) = self.basis()?;
+        let (view, retention) = self.view_and_retention()?;
+
+        // The first round finds the floor, and the second makes the members go on above it.
         self.floor = self.floor.max(self.stamp_of_outsiders(&view).await);
-        self.ask(&view, |_| NO_CHANGES).await;
+        self.read_pages(&view, |_| NO_CHANGES).await;
         let floor = self.floor;
-        let pages = self.ask(&view, |_| NO_CHANGES).await;
+        let pages = self.read_pages(&view, |_| NO_CHANGES).await;
+
         let coverage = self.coverage(&view, &pages, floor);
-        self.check(&coverage)?;
-        let lost = pages.values().map(|page| page.since.max(page.gap_upto)).max().unwrap_or(floor);
-        let lag = if coverage.lacks_replica { write_span_us(keep) } else { 0 };
-        self.stamp = floor.saturating_sub(lag).max(lost).min(floor);
-        let position = |node| pages.get(&node).map_or(floor, |page| floor.max(page.gap_upto));
-        self.positions = view.topology().members().iter().map(|member| (member.id, position(member.id))).collect();
+        if coverage.is_too_small {
+            self.reset_after_failure();
+            return None;
+        }
+
+        // While a replica is away, the id lags by the time that a write can take, but not into a time that is lost.
+        let lost_upto = pages.values().map(|page| page.since.max(page.gap_upto)).max().unwrap_or(floor);
+        let lag = if coverage.lacks_replica { write_span_us(retention) } else { 0 };
+        self.stamp = floor.saturating_sub(lag).max(lost_upto).min(floor);
+
+        self.positions.clear();
+        for member in view.topology().members() {
+            let gap_upto = pages.get(&member.id).map_or(0, |page| page.gap_upto);
+            self.positions.insert(member.id, floor.max(gap_upto));
+        }
         Some(())
     }
 
-    /// Goes on from a client's place.
-    pub(super) async fn begin_after(&mut self, place: WatchPosition) -> Option<Round> {
-        let (view, keep) = self.basis()?;
-        let pages = self.ask(&view, |_| NO_CHANGES).await;
-        let oldest = self.watches.store.clock().now_us().saturating_sub(keep.after(0));
-        // An id ahead of all members is from another cluster, or from before their disks were put back.
-        let is_known = |point: &Point| point.stamp >= oldest && pages.values().any(|page| page.upto >= point.stamp);
-        let Some(point) = Point::of_id(place.id, self.began_us).filter(is_known) else { return self.gap().await };
-        let counts = |cursor: &Cursor| cursor.members == hash_of(&pages);
-        let ahead = place.cursor.filter(counts).map(|cursor| cursor.point).filter(is_known);
-        (self.stamp, self.first_stamp, self.start) =
-            (point.stamp, point.stamp, ahead.map_or(point, |it| it.max(point)));
+    /// Positions the reader where a client resumes, and reads the first round.
+    pub(super) async fn begin_after(&mut self, position: WatchPosition) -> Option<FeedRound> {
+        let (view, retention) = self.view_and_retention()?;
+        let pages = self.read_pages(&view, |_| NO_CHANGES).await;
+
+        // A point that is ahead of all members is from another cluster, or from before their disks were restored.
+        let oldest_kept = self.watches.store.clock().now_us().saturating_sub(retention.after(0));
+        let is_valid =
+            |point: &Point| point.stamp >= oldest_kept && pages.values().any(|page| page.upto >= point.stamp);
+        let Some(point) = Point::of_id(position.id, self.began_us).filter(is_valid) else {
+            return self.skip_gap().await;
+        };
+
+        self.stamp = point.stamp;
+        self.first_stamp = point.stamp;
+        self.start = point;
+
+        // A cursor leads further than the id, but it holds only for the members that responded when it was made.
+        if let Some(cursor) = position.cursor
+            && cursor.members == hash_of_responders(&pages)
+            && is_valid(&cursor.point)
+        {
+            self.start = cursor.point.max(point);
+        }
+
         self.positions = pages.keys().map(|node| (*node, self.start.stamp)).collect();
         self.next().await
     }
 
     /// Reads the next changes.
-    pub(super) async fn next(&mut self) -> Option<Round> {
-        let (view, keep) = self.basis()?;
-        let (positions, stamp) = (self.positions.clone(), self.stamp);
-        let position = |node| positions.get(&node).map_or(stamp, |position| stamp.max(*position));
+    pub(super) async fn next(&mut self) -> Option<FeedRound> {
+        let (view, retention) = self.view_and_retention()?;
+        let stamp = self.stamp;
+        let positions = self.positions.clone();
+        let position_of = |node| positions.get(&node).copied().unwrap_or(0).max(stamp);
+
         loop {
-            let pages = self.ask(&view, position).await;
+            let pages = self.read_pages(&view, position_of).await;
             let coverage = self.coverage(&view, &pages, stamp);
-            if coverage.has_gap || pages.iter().any(|(node, page)| page.gap_upto > position(*node)) {
-                return self.gap().await;
+
+            let is_gap_recorded = pages.iter().any(|(node, page)| page.gap_upto > position_of(*node));
+            if coverage.has_gap || is_gap_recorded {
+                return self.skip_gap().await;
             }
-            self.check(&coverage)?;
-            if coverage.copies.iter().all(|partition| self.copies.binary_search(partition).is_ok()) {
-                let (round, read_upto) = self.take(pages);
-                self.stamp = stamp.max(coverage.reported_upto(read_upto, write_span_us(keep)));
-                self.copies = coverage.copies;
-                return Some(round);
+            if coverage.is_too_small {
+                self.reset_after_failure();
+                return None;
             }
-            reached("copies read for kept changes");
-            self.copies = Vec::from_iter(BTreeSet::from_iter(self.copies.iter().copied().chain(coverage.copies)));
+
+            // If the pages lack copies that turn out to be needed, the round is repeated with them.
+            let lacks_copies = coverage.copies.iter().any(|partition| self.copies.binary_search(partition).is_err());
+            if lacks_copies {
+                reached("copies read for kept changes");
+                self.copies.extend(coverage.copies);
+                self.copies.sort_unstable();
+                self.copies.dedup();
+                continue;
+            }
+
+            let round = self.take_changes(pages);
+            self.stamp = stamp.max(coverage.reported_upto(self.read_upto, write_span_us(retention)));
+            self.copies = coverage.copies;
+            return Some(round);
         }
     }
 
-    async fn gap(&mut self) -> Option<Round> {
+    /// Goes on from the present, after finding that writes may be missing.
+    async fn skip_gap(&mut self) -> Option<FeedRound> {
         self.begin_now().await?;
-        (self.start, self.first_stamp) = (Point::after(self.stamp), self.stamp);
-        Some(Round::Gap)
+
+        self.start = Point::after(self.stamp);
+        self.first_stamp = self.stamp;
+        Some(FeedRound::Gap)
     }
 
-    /// Takes the changes up to the end of the shortest page that has more, so that those of one write come together.
-    /// Also returns the stamp up to which these members were read.
-    fn take(&mut self, pages: Pages) -> (Round, u64) {
-        let end = pages.values().filter(|page| page.has_more).map(|page| page.upto).min();
-        let (mut changes, mut read_upto, last) = (Changes::new(), self.floor, end.unwrap_or(u64::MAX));
-        self.answered = hash_of(&pages);
+    /// Takes the changes out of the pages, and records how far their members have been read.
+    fn take_changes(&mut self, pages: Pages) -> FeedRound {
+        // The round ends with the shortest page that has more, so that the entries of one write come together.
+        let shortest_end = pages.values().filter(|page| page.has_more).map(|page| page.upto).min();
+        let last_stamp = shortest_end.unwrap_or(u64::MAX);
+
+        self.responders_hash = hash_of_responders(&pages);
+        self.read_upto = self.floor;
+
+        let mut changes = Changes::new();
         for (node, page) in pages {
             let position = self.positions.entry(node).or_default();
-            *position = page.upto.min(last).max(*position);
-            read_upto = read_upto.min(*position);
-            let taken = page.changes.into_iter().filter(|change| change.stamp <= last);
-            // A member with release 0.3.0 does not know of the prefix.
-            let taken = taken.filter(|change| change.key.starts_with(&self.prefix) && self.scope.has(&change.key));
-            changes.extend(taken.map(|FeedChange { stamp, key, summary, expired_us }| {
-                (node, Change { stamp, key, object: summary, expired_us })
-            }));
+            *position = page.upto.min(last_stamp).max(*position);
+            self.read_upto = self.read_upto.min(*position);
+
+            // The prefix is checked here too, because a member with release 0.3.0 ignores it.
+            for FeedChange { stamp, key, summary, expired_us } in page.changes {
+                if stamp <= last_stamp && key.starts_with(&self.prefix) && self.scope.has(&key) {
+                    changes.push((node, Change { stamp, key, object: summary, expired_us }));
+                }
+            }
         }
         changes.sort_by_key(|(_, change)| change.stamp);
-        self.read_upto = read_upto;
-        (Round::Changes { changes, has_more: end.is_some() }, read_upto)
+
+        FeedRound::Changes { changes, has_more: shortest_end.is_some() }
     }
 
-    /// After a failure, all members are asked again. The few that have answered may have wrong clocks.
-    fn check(&mut self, coverage: &Coverage) -> Option<()> {
-        if coverage.is_too_small {
-            self.forgive();
-            self.floor = 0;
-        }
-        (!coverage.is_too_small).then_some(())
+    /// Prepares for another attempt after too few replicas have responded. All members are asked again, and the floor
+    /// is forgotten, because the few that responded may have wrong clocks.
+    fn reset_after_failure(&mut self) {
+        self.retry_silent_members();
+        self.floor = 0;
     }
 
-    fn basis(&self) -> Option<(Arc<View>, Ttl)> {
-        self.watches.membership.now().view.clone().zip(self.watches.buckets.get(&self.scope.bucket).keep_changes)
+    /// The present view, and how long the bucket keeps its changes. `None` if it no longer has a change feed.
+    fn view_and_retention(&self) -> Option<(Arc<View>, Ttl)> {
+        let view = self.watches.membership.now().view.clone()?;
+        let retention = self.watches.buckets.get(&self.scope.bucket).keep_changes?;
+        Some((view, retention))
     }
 
+    /// Evaluates the pages for the partitions of the scope, if everything up to `stamp` has been reported.
     fn coverage(&self, view: &View, pages: &Pages, stamp: u64) -> Coverage {
-        let (scope, bucket) = (&self.scope, self.watches.buckets.get(&self.scope.bucket));
+        let scope = &self.scope;
+        let bucket = self.watches.buckets.get(&scope.bucket);
         let n = view.replication(&scope.bucket, bucket.first_n());
-        let replicas = |partition| (partition, view.replicas(view.partitions().tokens(partition).0, n));
-        let writes_min = Witnesses::writes_min_anywhere(view, scope, &bucket);
-        let quorums = Quorums { near: Witnesses::of(view, scope, &bucket), writes_min };
+        let quorums = Quorums {
+            near: Witnesses::of(view, scope, &bucket),
+            writes_min: Witnesses::writes_min_anywhere(view, scope, &bucket),
+        };
+
         let only = scope.partition(view.partitions());
         let partitions = view.partitions().all().filter(|partition| only.is_none_or(|only| only == *partition));
-        Coverage::of(partitions.map(replicas), &quorums, pages, stamp)
+        let with_replicas = partitions.map(|partition| {
+            let (first_token, _) = view.partitions().tokens(partition);
+            (partition, view.replicas(first_token, n))
+        });
+
+        Coverage::of(with_replicas, &quorums, pages, stamp)
     }
 
-    /// The members that may own keys of the bucket, and the others.
-    fn members(&self, view: &View) -> (Vec<NodeId>, Vec<NodeId>) {
+    fn members(&self, view: &View) -> Members {
         let witnesses = Witnesses::of(view, &self.scope, &self.watches.buckets.get(&self.scope.bucket));
-        view.topology().members().iter().map(|member| member.id).partition(|node| witnesses.may_own_keys(*node))
+        let all = view.topology().members().iter().map(|member| member.id);
+
+        let (replicas, outsiders) = all.partition(|node| witnesses.may_own_keys(*node));
+        Members { replicas, outsiders }
     }
 
-    /// The highest stamp of the members that own no keys and answer soon. The bucket may move to them, and they vouch for no id
-    /// from before their period has begun. A stamp that is far ahead does not count.
+    /// The latest stamp at which the feed begins on a member that has no keys of the scope and responds soon.
+    ///
+    /// The bucket may move to such a member, and the member cannot vouch for an id from before its feed began.
     async fn stamp_of_outsiders(&self, view: &View) -> u64 {
-        let (mut asked, mut highest) = (self.questions(view, &self.members(view).1, |_| NO_CHANGES), 0_u64);
-        let latest = self.watches.store.clock().now_us() + DRIFT_US_MAX / 2;
-        let answers = async {
-            while let Some(Ok((_, page))) = asked.join_next().await {
-                highest = highest.max(page.map(|page| page.since).filter(|since| *since <= latest).unwrap_or(0));
+        let mut requests = self.send_requests(view, &self.members(view).outsiders, |_| NO_CHANGES);
+
+        // A stamp that is far ahead of this node's clock does not count.
+        let stamp_max = self.watches.store.clock().now_us() + DRIFT_US_MAX / 2;
+        let mut highest = 0_u64;
+        let collect_responses = async {
+            while let Some(Ok((_, page))) = requests.join_next().await {
+                if let Some(page) = page
+                    && page.since <= stamp_max
+                {
+                    highest = highest.max(page.since);
+                }
             }
         };
-        let _ = timeout(OUTSIDERS_PATIENCE, answers).await;
+
+        let _ = timeout(OUTSIDERS_PATIENCE, collect_responses).await;
         highest
     }
 
-    /// Asks those of these members that are not down, each for its changes after a stamp.
-    fn questions(
+    /// Requests from each of these members its changes after a stamp, unless the member is down or silent.
+    fn send_requests(
         &self,
         view: &View,
         members: &[NodeId],
         after: impl Fn(NodeId) -> u64,
     ) -> JoinSet<(NodeId, Option<FeedPage>)> {
-        let mut asked = JoinSet::new();
-        for node in
-            members.iter().copied().filter(|node| view.liveness(*node) != Liveness::Down && !self.silent.contains(node))
-        {
-            let question = FeedRequest {
+        let follows_only_its_clock = mutant("follows only its clock");
+        let agreed = if follows_only_its_clock { 0 } else { self.agreed };
+
+        let mut requests = JoinSet::new();
+        for &node in members {
+            if view.liveness(node) == Liveness::Down || self.silent.contains(&node) {
+                continue;
+            }
+
+            let request = FeedRequest {
                 bucket: self.scope.bucket.clone(),
                 began_us: self.began_us,
                 after: after(node),
                 floor: self.floor.max(self.stamp),
-                agreed: if mutant("follows only its clock") { 0 } else { self.agreed },
+                agreed,
                 planned: view.topology().epoch(),
                 copies: self.copies.clone(),
             };
-            let (watches, is_own, prefix) = (self.watches.clone(), node == view.this(), self.prefix.clone());
-            asked
-                .spawn(rondo_host::task(async move { (node, watches.ask_feed(node, is_own, question, prefix).await) }));
+            let watches = self.watches.clone();
+            let prefix = self.prefix.clone();
+            let this = view.this();
+
+            requests.spawn(rondo_host::task(async move {
+                if node == this {
+                    return (node, watches.log.feed_page(watches.store.clone(), request, &prefix).await);
+                }
+                (node, watches.request_feed_page(node, request, prefix).await)
+            }));
         }
-        asked
+        requests
     }
 
-    /// Asks all members that may own keys of the bucket.
-    async fn ask(&mut self, view: &View, after: impl Fn(NodeId) -> u64) -> Pages {
-        let ((replicas, _), mut pages) = (self.members(view), Pages::new());
-        for (node, page) in self.questions(view, &replicas, after).join_all().await {
-            match page {
-                Some(page) => drop(pages.insert(node, page)),
-                None => drop(self.silent.insert(node)),
+    /// Reads one page from each member that may have keys of the scope, and raises the floor to their stamps.
+    async fn read_pages(&mut self, view: &View, after: impl Fn(NodeId) -> u64) -> Pages {
+        let replicas = self.members(view).replicas;
+
+        let mut pages = Pages::new();
+        for (node, page) in self.send_requests(view, &replicas, after).join_all().await {
+            if let Some(page) = page {
+                pages.insert(node, page);
+            } else {
+                self.silent.insert(node);
             }
         }
-        let mut stamps = Vec::from_iter(pages.values().map(|page| page.upto));
-        stamps.sort_unstable();
-        let median = stamps.get(stamps.len().saturating_sub(1) / 2).copied().unwrap_or_default();
-        let highest = stamps.into_iter().filter(|stamp| *stamp <= median + DRIFT_US_MAX / 2).fold(0, u64::max);
+
+        let highest = highest_plausible_stamp(&pages);
+        let have_most_responded = 2 * pages.len() > replicas.len();
         self.floor = self.floor.max(highest);
-        self.agreed = if 2 * pages.len() > replicas.len() { highest } else { 0 };
+        self.agreed = if have_most_responded { highest } else { 0 };
+
         pages
     }
 }
 
-/// Tells the members that have answered from any other set of members.
-fn hash_of(pages: &Pages) -> u64 {
+/// The highest stamp at which a page ends. Stamps far above the median are left out, so a wrong clock does not spread.
+fn highest_plausible_stamp(pages: &Pages) -> u64 {
+    let mut stamps = Vec::from_iter(pages.values().map(|page| page.upto));
+    stamps.sort_unstable();
+    let median = stamps.get(stamps.len().saturating_sub(1) / 2).copied().unwrap_or_default();
+
+    stamps.into_iter().filter(|stamp| *stamp <= median + DRIFT_US_MAX / 2).max().unwrap_or(0)
+}
+
+/// A hash that tells the members that have responded from any other set of members.
+fn hash_of_responders(pages: &Pages) -> u64 {
     xxh3_64(&Vec::from_iter(pages.keys().flat_map(|node| node.0.to_le_bytes())))
 }
 
 impl Watches {
-    async fn ask_feed(&self, node: NodeId, is_own: bool, question: FeedRequest, prefix: String) -> Option<FeedPage> {
-        if is_own {
-            return self.log.feed_page(self.store.clone(), question, &prefix).await;
-        }
+    /// Requests a page of the change feed from another node. Returns `None` if it does not provide one.
+    async fn request_feed_page(&self, node: NodeId, request: FeedRequest, prefix: String) -> Option<FeedPage> {
         let peers = self.peers.clone();
-        let request = (question, prefix);
-        // An error means that the process is ending.
-        self.control
-            .spawn(rondo_host::task(async move { peers.send::<ChangeFeedMessage>(node, &request).await.flatten() }))
-            .await
-            .ok()?
+        let message = (request, prefix);
+        let exchange = async move { peers.send::<ChangeFeedMessage>(node, &message).await.flatten() };
+
+        // The task fails only if the process is ending.
+        self.control_runtime.spawn(rondo_host::task(exchange)).await.ok()?
     }
 }
