@@ -1,11 +1,12 @@
 //! Threads that wait for the disk, so that the workers never do (docs/decisions/0011-no-worker-waits-for-the-disk.md).
 //!
-//! They carry out the reads and writes of keys for which memory is not enough. The threads, the queued jobs and the
-//! time for each job are limited. A job that takes too long is refused and writes nothing (`job.rs`), so that another
-//! replica can be asked. While the disk blocks all threads, further jobs are refused at once.
+//! When memory is not enough for a read or write of a key, `local_store.rs` submits it here as a *job*. The number of
+//! threads, the length of the queue and the time for each job are limited. A watchdog task refuses each job that takes
+//! too long, so that another replica can be asked. A refused job writes nothing (`disk/job.rs`). While the disk blocks
+//! all threads, further jobs are refused at once.
 //!
-//! Writes of bulky keys, such as those with much JSON, have threads of their own. Otherwise a few of them would use up the time
-//! of all other jobs.
+//! Writes of *bulky* keys, such as those with much JSON, have a second pool of threads. Otherwise a few of them would
+//! use up the time of all other jobs.
 
 mod job;
 
@@ -25,21 +26,21 @@ use crate::time::Clock;
 use job::Job;
 pub(crate) use job::{CallJob, MergeJob, ReadJob, UpdateJob};
 
-/// Maximum number of threads, and so of reads that can wait at once. At 1 ms a read, they are enough for 32,000 reads a second.
+/// Maximum number of threads, and so of reads that can wait at once. At 1 ms each, that is 32,000 reads a second.
 const THREADS: usize = 32;
 /// Number of threads for writes of bulky keys. They need the CPU and memory rather than the disk.
 const BULKY_THREADS: usize = 4;
-/// A job takes several times the size of its row in memory, so only a few jobs at a time may load a row above this size.
+/// A job needs several times the size of its row in memory, so only a few jobs at a time may load a larger row.
 const LARGE_ROW_BYTES: usize = 256 << 10;
 const LARGE_ROWS_AT_ONCE: usize = 4;
 /// Maximum number of queued jobs. Further ones are refused at once.
 const WAITING_MAX: usize = 1_024;
-/// A job without an answer for this long is refused. A busy disk takes less. The timeouts of other nodes are much
+/// A job that has no result after this long is refused. A busy disk takes less. The timeouts of other nodes are much
 /// longer, so they get the refusal before they suspect this node.
 const PATIENCE: Duration = Duration::from_millis(200);
-/// The same for a job that reads a very large row. Otherwise no client could read or replace it.
+/// The time limit for a job on a bulky key. With the usual limit, no client could read or replace such a key.
 const BULKY_PATIENCE: Duration = Duration::from_secs(10);
-/// How often the jobs are checked, as long as there are any.
+/// How often the watchdog checks the jobs, as long as there are any.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A job and the time of its submission.
@@ -68,8 +69,9 @@ impl JobQueue {
 
     /// Returns the thread that the caller must wake for the waiting jobs.
     ///
-    /// Only one is woken at a time, and it wakes the next. When the cores are busy, threads that end their jobs empty the queue
-    /// first, so more would wake for nothing. The one that ran last is chosen, because its memory is still in the CPU's caches.
+    /// Only one thread is woken at a time, and it wakes the next. When the cores are busy, threads that finish their
+    /// jobs empty the queue first, so further threads would wake for nothing. The thread that ran last is chosen,
+    /// because its memory is still in the CPU's caches.
     fn take_thread_to_wake(&mut self) -> Option<usize> {
         if self.is_waking || self.waiting.is_empty() {
             return None;
@@ -81,64 +83,69 @@ impl JobQueue {
     }
 }
 
-struct Shared {
+/// A queue of jobs, and the threads that run them.
+struct ThreadPool {
     /// The beginning of the names of the threads.
     name: &'static str,
     /// Runs the tasks that the callbacks of jobs start.
     runtime: Handle,
     store: Arc<Store>,
     clock: Clock,
+    /// The time limit of a job, from its submission.
     patience: Duration,
     queue: Mutex<JobQueue>,
-    /// One for each thread.
+    /// The condition variable on which each thread waits for a job.
     arrivals: Box<[Condvar]>,
     /// The current job of each thread. Where both are locked, `queue` comes first.
     running: Box<[Mutex<Option<QueuedJob>>]>,
     /// The number of running jobs that have a large row.
     large_rows: Mutex<usize>,
     large_row_done: Condvar,
-    /// Whether a task checks the jobs every [`CHECK_INTERVAL`].
-    watched: AtomicBool,
+    /// Whether a watchdog task is checking the jobs every [`CHECK_INTERVAL`].
+    has_watchdog: AtomicBool,
     jobs_total: AtomicU64,
     refused_total: AtomicU64,
 }
 
 /// Carries out jobs that may wait for the disk. Shared by all workers. Dropping it ends the threads.
 pub(crate) struct Disk {
-    shared: Arc<Shared>,
+    pool: Arc<ThreadPool>,
     /// The threads for writes of bulky keys.
     bulky: Option<Box<Self>>,
 }
 
 impl Disk {
-    /// Starts the first threads. The runtime of `watcher` enforces the time limit of the jobs, so it must not block. It also
-    /// runs the tasks that their callbacks start.
+    /// Starts the first threads. `runtime` enforces the time limit of the jobs, so it must not block. It also runs the
+    /// tasks that the callbacks of jobs start.
     pub(crate) fn start(
         store: Arc<Store>,
         clock: Clock,
         peer_timeout_min: Duration,
-        watcher: Handle,
+        runtime: Handle,
     ) -> std::io::Result<Arc<Self>> {
-        // Where peers wait for the CPU, these threads do too. The limit keeps its ratio to the timeout of a connection.
+        // A long timeout for peers means that they may have to wait for the CPU, and then these threads do too. So the
+        // time limit keeps its ratio to that timeout.
         let patience = PATIENCE.max(peer_timeout_min / 5);
-        let bulky =
-            Self::with("bulky", BULKY_THREADS, BULKY_PATIENCE.max(patience), store.clone(), clock, watcher.clone())?;
-        let mut disk = Self::with("disk", THREADS, patience, store, clock, watcher)?;
+        let bulky_patience = BULKY_PATIENCE.max(patience);
+
+        let bulky = Self::with_pool("bulky", BULKY_THREADS, bulky_patience, store.clone(), clock, runtime.clone())?;
+        let mut disk = Self::with_pool("disk", THREADS, patience, store, clock, runtime)?;
         disk.bulky = Some(bulky.into());
         Ok(Arc::new(disk))
     }
 
-    fn with(
+    /// Creates a single pool of up to `threads` threads, and starts the first.
+    fn with_pool(
         name: &'static str,
         threads: usize,
         patience: Duration,
         store: Arc<Store>,
         clock: Clock,
-        watcher: Handle,
+        runtime: Handle,
     ) -> std::io::Result<Self> {
-        let shared = Arc::new(Shared {
+        let pool = Arc::new(ThreadPool {
             name,
-            runtime: watcher,
+            runtime,
             store,
             clock,
             patience,
@@ -147,77 +154,72 @@ impl Disk {
             running: (0..threads).map(|_| Mutex::default()).collect(),
             large_rows: Mutex::new(0),
             large_row_done: Condvar::new(),
-            watched: AtomicBool::new(false),
+            has_watchdog: AtomicBool::new(false),
             jobs_total: AtomicU64::new(0),
             refused_total: AtomicU64::new(0),
         });
 
         if !simulation::is_running() {
-            shared.start_thread(0)?;
+            pool.start_thread(0)?;
         }
-        Ok(Self { shared, bulky: None })
+        Ok(Self { pool, bulky: None })
     }
 
-    /// Submits a job. It is answered exactly once, from any thread, with a refusal if it takes too long.
+    /// Submits a job. Its callback is called exactly once, from any thread, with a refusal if the job takes too long.
     pub(crate) fn submit(&self, job: impl Job) {
-        let bulky = self.bulky.as_deref().filter(|_| job.writes() && self.shared.is_bulky(&job));
-        bulky.unwrap_or(self).submit_shared(Arc::new(job));
+        let disk = match &self.bulky {
+            Some(bulky) if job.writes() && self.pool.is_bulky(&job) => bulky,
+            _ => self,
+        };
+        disk.submit_to_pool(Arc::new(job));
     }
 
-    fn submit_shared(&self, job: Arc<dyn Job>) {
-        match self.shared.push(job) {
-            Ok(()) => self.watch(),
-            Err((job, why)) => self.shared.refuse(&*job, why),
+    fn submit_to_pool(&self, job: Arc<dyn Job>) {
+        match self.pool.push(job) {
+            Ok(()) => self.ensure_watchdog(),
+            Err((job, why)) => self.pool.refuse(&*job, why),
         }
+
         if simulation::is_running() {
-            let shared = self.shared.clone();
-            rondo_host::spawn_blocking(move || shared.work_once());
+            let pool = self.pool.clone();
+            rondo_host::spawn_blocking(move || pool.work_once());
         }
     }
 
     /// Jobs submitted since the start.
     pub(crate) fn jobs_total(&self) -> u64 {
-        self.shared.jobs_total.load(Ordering::Relaxed)
+        self.pool.jobs_total.load(Ordering::Relaxed)
     }
 
     /// Jobs that were refused.
     pub(crate) fn refused_total(&self) -> u64 {
-        self.shared.refused_total.load(Ordering::Relaxed)
+        self.pool.refused_total.load(Ordering::Relaxed)
     }
 
-    fn watch(&self) {
-        let shared = &self.shared;
-        if shared.watched.load(Ordering::SeqCst) || shared.watched.swap(true, Ordering::SeqCst) {
+    /// Starts the watchdog task, unless it is running.
+    fn ensure_watchdog(&self) {
+        let has_watchdog = &self.pool.has_watchdog;
+        if has_watchdog.load(Ordering::SeqCst) || has_watchdog.swap(true, Ordering::SeqCst) {
             return;
         }
-        let shared = shared.clone();
-        self.shared.runtime.spawn(rondo_host::task(async move {
-            loop {
-                tokio::time::sleep(CHECK_INTERVAL).await;
-                if shared.refuse_late() {
-                    continue;
-                }
-                shared.watched.store(false, Ordering::SeqCst);
-                // A job submitted meanwhile found `watched` set, and started no other task.
-                if shared.is_idle() || shared.watched.swap(true, Ordering::SeqCst) {
-                    return;
-                }
-            }
-        }));
+
+        self.pool.runtime.spawn(rondo_host::task(self.pool.clone().run_watchdog()));
     }
 }
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        self.shared.close();
+        self.pool.close();
     }
 }
 
-impl Shared {
+impl ThreadPool {
+    /// Queues a job, or gives it back with the reason why it must be refused.
     #[allow(clippy::result_large_err, reason = "the only caller passes the error on at once")]
     fn push(&self, job: Arc<dyn Job>) -> Result<(), (Arc<dyn Job>, StoreError)> {
         let since = self.clock.now();
         self.jobs_total.fetch_add(1, Ordering::Relaxed);
+
         let mut queue = self.queue.lock();
         if queue.closed {
             return Err((job, EngineError::Closed.into()));
@@ -225,9 +227,13 @@ impl Shared {
         if queue.waiting.len() >= WAITING_MAX {
             return Err((job, EngineError::Busy.into()));
         }
-        if !queue.has_free_thread() && self.running.iter().all(|running| self.is_late(&running.lock(), since)) {
+
+        let are_all_threads_blocked =
+            !queue.has_free_thread() && self.running.iter().all(|running| self.is_late(&running.lock(), since));
+        if are_all_threads_blocked {
             return Err((job, StoreError::GivenUp));
         }
+
         queue.waiting.push_back(QueuedJob { since, job });
         self.unlock_and_wake(queue);
         Ok(())
@@ -243,10 +249,10 @@ impl Shared {
     }
 
     fn start_thread(self: &Arc<Self>, index: usize) -> std::io::Result<()> {
-        let shared = self.clone();
+        let pool = self.clone();
         let work = move || {
-            let _entered = shared.runtime.enter();
-            shared.work(index);
+            let _entered = pool.runtime.enter();
+            pool.work(index);
         };
 
         std::thread::Builder::new().name(format!("{}-{index}", self.name)).spawn(work).map(drop)
@@ -255,9 +261,11 @@ impl Shared {
     /// Keeps one thread free for the next job, up to the limit. So a node whose data is cached has only a few.
     fn start_thread_if_all_are_busy(self: &Arc<Self>) {
         let mut queue = self.queue.lock();
-        if queue.has_free_thread() || queue.further_threads + 1 == self.running.len() {
+        let is_at_limit = queue.further_threads + 1 == self.running.len();
+        if queue.has_free_thread() || is_at_limit {
             return;
         }
+
         queue.further_threads += 1;
         let index = queue.further_threads;
         drop(queue);
@@ -267,8 +275,9 @@ impl Shared {
         }
     }
 
+    /// The loop of the thread with this index.
     fn work(self: &Arc<Self>, index: usize) {
-        while let Some(job) = self.next(index) {
+        while let Some(job) = self.next_job(index) {
             self.start_thread_if_all_are_busy();
 
             if self.has_large_row(&*job) {
@@ -281,12 +290,14 @@ impl Shared {
         }
     }
 
-    /// Waits for the disk, but only for a block that the job needs anyway.
+    /// Whether the job will load a large row. This may wait for the disk, but only for a block that the job needs
+    /// anyway.
     fn has_large_row(&self, job: &dyn Job) -> bool {
         let size = job.loaded_key().and_then(|key| self.store.size(key, IoMode::Blocking));
         size.is_some_and(|bytes| bytes > LARGE_ROW_BYTES)
     }
 
+    /// Runs the job once fewer than [`LARGE_ROWS_AT_ONCE`] others have a large row.
     fn run_with_large_row(&self, job: Arc<dyn Job>) {
         let mut large_rows = self.large_rows.lock();
         self.large_row_done.wait_while(&mut large_rows, |count| *count >= LARGE_ROWS_AT_ONCE);
@@ -302,10 +313,13 @@ impl Shared {
     /// Takes the place of the threads in a simulation.
     fn work_once(&self) {
         let next = self.queue.lock().waiting.pop_front();
-        next.into_iter().for_each(|entry| entry.job.run(&self.store));
+        if let Some(entry) = next {
+            entry.job.run(&self.store);
+        }
     }
 
-    fn next(&self, index: usize) -> Option<Arc<dyn Job>> {
+    /// Waits for a job, and records it as the current job of this thread. Returns `None` once the pool is closed.
+    fn next_job(&self, index: usize) -> Option<Arc<dyn Job>> {
         let mut queue = self.queue.lock();
         let entry = loop {
             if let Some(entry) = queue.waiting.pop_front() {
@@ -320,6 +334,7 @@ impl Shared {
             self.arrivals[index].wait(&mut queue);
             queue.is_waking = false;
         };
+
         let job = entry.job.clone();
         *self.running[index].lock() = Some(entry);
 
@@ -328,25 +343,50 @@ impl Shared {
         Some(job)
     }
 
-    /// Refuses the jobs whose time is over. Returns whether any are left.
-    fn refuse_late(&self) -> bool {
-        let now = self.clock.now();
-        let mut late: Vec<Arc<dyn Job>> = Vec::new();
-        let mut queue = self.queue.lock();
-        while queue.waiting.front().is_some_and(|entry| now >= entry.since + self.patience) {
-            late.extend(queue.waiting.pop_front().map(|entry| entry.job));
-        }
-        let mut left = !queue.waiting.is_empty();
-        drop(queue);
-        for running in &self.running {
-            let running = running.lock();
-            left |= running.is_some();
-            if self.is_late(&running, now) {
-                late.extend(running.as_ref().map(|entry| entry.job.clone()));
+    /// Refuses late jobs, for as long as there are any jobs.
+    async fn run_watchdog(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let has_jobs = self.refuse_late_jobs();
+            if has_jobs {
+                continue;
+            }
+
+            // A job that was submitted since the check found `has_watchdog` set, and so started no other task. This
+            // task must stay for such a job, unless a still later job has started another one.
+            self.has_watchdog.store(false, Ordering::SeqCst);
+            if self.is_idle() || self.has_watchdog.swap(true, Ordering::SeqCst) {
+                return;
             }
         }
-        late.iter().for_each(|job| self.refuse(&**job, StoreError::GivenUp));
-        left
+    }
+
+    /// Refuses the jobs whose time is over. Returns whether any jobs are still queued or running.
+    fn refuse_late_jobs(&self) -> bool {
+        let now = self.clock.now();
+        let mut late_jobs: Vec<Arc<dyn Job>> = Vec::new();
+
+        let mut queue = self.queue.lock();
+        while let Some(entry) = queue.waiting.pop_front_if(|entry| now >= entry.since + self.patience) {
+            late_jobs.push(entry.job);
+        }
+        let mut has_jobs = !queue.waiting.is_empty();
+        drop(queue);
+
+        for running in &self.running {
+            let running = running.lock();
+            let Some(entry) = &*running else { continue };
+
+            has_jobs = true;
+            if self.is_late(&running, now) {
+                late_jobs.push(entry.job.clone());
+            }
+        }
+
+        for job in &late_jobs {
+            self.refuse(&**job, StoreError::GivenUp);
+        }
+        has_jobs
     }
 
     fn is_idle(&self) -> bool {
@@ -359,22 +399,31 @@ impl Shared {
         }
     }
 
-    /// Refuses all queued jobs. Running jobs are answered when they end.
+    /// Refuses all queued jobs. Running jobs deliver their results when they end.
     fn close(&self) {
         let waiting = {
             let mut queue = self.queue.lock();
             queue.closed = true;
             std::mem::take(&mut queue.waiting)
         };
+
         for arrival in &self.arrivals {
             arrival.notify_one();
         }
-        waiting.iter().for_each(|entry| self.refuse(&*entry.job, EngineError::Closed.into()));
+        for entry in &waiting {
+            self.refuse(&*entry.job, EngineError::Closed.into());
+        }
     }
 
+    /// Whether a thread is running a job whose time is over.
     fn is_late(&self, running: &Option<QueuedJob>, now: Now) -> bool {
         let Some(QueuedJob { since, job }) = running else { return false };
-        now >= *since + self.patience && (now >= *since + BULKY_PATIENCE || !self.is_bulky(&**job))
+        if now < *since + self.patience {
+            return false;
+        }
+
+        // Reads of bulky keys run in the ordinary pool, but get the longer time limit too.
+        now >= *since + BULKY_PATIENCE || !self.is_bulky(&**job)
     }
 
     fn is_bulky(&self, job: &dyn Job) -> bool {

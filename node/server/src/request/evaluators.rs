@@ -1,4 +1,11 @@
-//! Connects conditional writes and the requests of peers to this node's [`Evaluators`].
+//! Connects conditional writes, and the requests of peers, to this node's [`Evaluators`].
+//!
+//! In an eventual bucket, one replica of a key evaluates the conditions of its writes. It is the key's *evaluator*.
+//! While that role moves, two nodes could both find that a key is absent, and both create it. To prevent this (C31),
+//! each replica remembers which nodes have recently read a key for a condition, and names them to the next such reader.
+//! That reader then asks them for permission. If two ask each other, the write with the lower *ticket* goes first.
+//!
+//! The rules are in `coordinator/src/evaluators.rs`. This file shares their state between the workers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,15 +17,16 @@ use rondo_ring::{NodeId, Token};
 
 use crate::time::Clock;
 
-/// The longest time for which a node that stops waits for its conditional writes.
+/// How long a stopping node waits at most for its conditional writes.
 const STOP_PATIENCE: Duration = Duration::from_secs(2);
+/// How often it checks whether they have ended.
 const STOP_POLL: Duration = Duration::from_millis(5);
 
 /// The evaluators that this node knows of. All workers share them.
 #[derive(Default)]
 pub(crate) struct SharedEvaluators(Mutex<Evaluators>);
 
-/// The ticket of a write. Other evaluators may have to wait until it is dropped.
+/// The ticket of a conditional write. Other evaluators may have to wait until it is dropped.
 pub(super) struct HeldTicket {
     evaluators: Arc<SharedEvaluators>,
     token: Token,
@@ -26,11 +34,13 @@ pub(super) struct HeldTicket {
 }
 
 impl SharedEvaluators {
+    /// Gives a conditional write on the key with this token its position in the order of all nodes' writes.
     pub(super) fn take_ticket(self: &Arc<Self>, token: Token) -> HeldTicket {
         HeldTicket { evaluators: self.clone(), token, ticket: self.0.lock().take_ticket(token) }
     }
 
-    /// Turns a read into one for a condition. The evaluators that the replica names are noted before the read gets its value.
+    /// Turns an outgoing read into a read for a condition. The returned callback records the evaluators that the
+    /// replica names, and then passes only the value to `reply`.
     pub(super) fn mark_read(
         self: &Arc<Self>,
         request: ReplicaRequest,
@@ -51,7 +61,8 @@ impl SharedEvaluators {
         (ReplicaRequest::ReadForCondition { key, want }, reply)
     }
 
-    /// Notes a peer's read for a condition. Returns a callback that adds the other evaluators to the value, if there are any.
+    /// Records that a peer reads a key for a condition. Returns a callback that adds the key's other evaluators, if
+    /// there are any, to the reply.
     pub(super) fn on_read(&self, token: Token, reader: NodeId, reply: ReplyTo, now: Now) -> ReplyTo {
         let evaluators = self.0.lock().on_read(token, reader, now);
         if evaluators.is_empty() {
@@ -66,11 +77,12 @@ impl SharedEvaluators {
         })
     }
 
-    /// See [`Evaluators::permits`].
+    /// Responds to another evaluator that asks for permission. See [`Evaluators::permits`].
     pub(super) fn permits(&self, this: NodeId, token: Token, asker: (Ticket, NodeId), now: Now) -> bool {
         self.0.lock().permits(this, token, asker, now)
     }
 
+    /// Whether [`hand_over`](Self::hand_over) has been called.
     pub(super) fn is_stopping(&self) -> bool {
         self.0.lock().is_stopping()
     }
@@ -87,6 +99,7 @@ impl SharedEvaluators {
 }
 
 impl HeldTicket {
+    /// Whether the write may go on, given the other evaluators that this node knows of.
     pub(super) fn permission_for(&self, evaluation: &Evaluation, now: Now) -> Permission {
         self.evaluators.0.lock().permission_for(self.ticket, evaluation, now)
     }

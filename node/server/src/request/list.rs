@@ -1,4 +1,8 @@
-//! Runs the state machine of a listing. Its work ends with the answer, or when the client disconnects.
+//! Coordinates a listing or an index query, by carrying out the actions of the coordinator's [`List`] state machine.
+//!
+//! The machine requests pages of keys from several nodes and merges them. A *stream* is its number for one sequence of
+//! such pages. Unlike a read or a write, a listing leaves no work behind: it ends with the response, or when the client
+//! disconnects.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,12 +25,13 @@ struct PageRequest {
     from: NodeId,
     stream: usize,
     query: ListQuery,
+    /// The epoch of the topology for which the listing was planned.
     planned: Epoch,
     deadline: Now,
 }
 
 impl Driver {
-    /// `among`: the only nodes to ask. The others count as failed.
+    /// Runs a listing. If `among` is given, only those nodes are asked, and the others count as failed.
     pub(crate) async fn list(
         self: &Arc<Self>,
         request: ListRequest,
@@ -34,10 +39,17 @@ impl Driver {
         among: Option<&BTreeSet<NodeId>>,
         trace: Option<&Trace>,
     ) -> Result<ListAnswer, Failure> {
-        let (mut wake_at, is_search, mut json_bytes) = (request.deadline, request.selection.search.is_some(), 0);
+        let is_search = request.selection.search.is_some();
+        let mut wake_at = request.deadline;
+        let mut json_bytes = 0;
+
         let (mut list, mut actions) = List::start(request, view, &self.options, self.clock.now());
-        let mut check_at = view.failover_delay().map_or(Now::MAX, |delay| self.clock.now() + delay);
-        // Bounded by the number of open requests, which is one per stream.
+        let mut stall_check_at = match view.failover_delay() {
+            Some(delay) => self.clock.now() + delay,
+            None => Now::MAX,
+        };
+
+        // The channel is bounded by the number of open requests, which is one per stream.
         let (events, mut received) = unbounded_channel();
         loop {
             for action in actions {
@@ -48,76 +60,97 @@ impl Driver {
                         drop(events.send(ListEvent::Page { stream, page: None }));
                     }
                     ListAction::Ask { from, stream, query, deadline } => {
-                        let question = PageRequest { from, stream, query: *query, planned: list.planned(), deadline };
-                        self.ask(question, view.this(), trace, events.clone());
+                        let request = PageRequest { from, stream, query: *query, planned: list.planned(), deadline };
+                        self.request_page(request, view.this(), trace, events.clone());
                     }
                 }
             }
+
+            // The machine is also woken early if a node that it waits for stalls, so that it asks another replica.
             let event = loop {
-                if let Ok(event) = timeout_at(self.clock.instant(wake_at.min(check_at)), received.recv()).await {
+                let until = self.clock.instant(wake_at.min(stall_check_at));
+                if let Ok(event) = timeout_at(until, received.recv()).await {
                     break event.expect("invariant: `events` keeps the channel open");
                 }
+
                 let now = self.clock.now();
-                check_at = check_at.max(now + STALL_CHECK_INTERVAL);
+                stall_check_at = stall_check_at.max(now + STALL_CHECK_INTERVAL);
                 if now >= wake_at || (self.newest_view)().is_some_and(|view| list.notice_stalls(&view, now)) {
                     break ListEvent::Wake;
                 }
             };
-            // A query judges whole documents. Any later event can decide those that have arrived.
-            json_bytes += if is_search { document_bytes(&event) } else { 0 };
+
+            // A query evaluates whole documents, and any later event can make it evaluate those that have arrived. So
+            // the total decides whether `aside` moves the work to another thread.
+            if is_search {
+                json_bytes += document_bytes(&event);
+            }
             let clock = self.clock;
             (actions, list) = aside(json_bytes, move || (list.on_event(event, clock.now()), list)).await;
         }
     }
 
-    /// Returns the newest view if a partition of the page has other replicas there than when the page was planned (C15). Call
-    /// it after the page was read.
+    /// Returns the newest view if a partition of the page has moved since the page was planned, so that the listing can
+    /// continue with the present replicas (C15). Call it after the page has been read.
     pub(crate) fn view_after_move(&self, query: &ListQuery, planned: Epoch) -> Option<Arc<View>> {
         (self.newest_view)().filter(|view| query.has_moved(view, planned))
     }
 
-    fn ask(
+    /// Requests a page from a node, which can be `this` one, and sends the result to `events`.
+    fn request_page(
         self: &Arc<Self>,
-        question: PageRequest,
+        request: PageRequest,
         this: NodeId,
         trace: Option<&Trace>,
         events: UnboundedSender<ListEvent>,
     ) {
-        let PageRequest { from, stream, query, planned, deadline } = question;
+        let PageRequest { from, stream, query, planned, deadline } = request;
         let driver = self.clone();
+
         // The receiver is gone if the listing has ended.
-        let deliver = move |event, moved: Option<Arc<View>>| {
-            drop(events.send(moved.map_or(event, |view| ListEvent::Moved { stream, view })));
-        };
+        let deliver = move |event| drop(events.send(event));
+
         let generation = self.local.store().buckets().generation_of(&query.range.bucket);
-        let listed = move |mut page: Option<Box<ListPage>>| {
-            // Another node may not know yet that a generation has ended, and hints outlast it.
-            if let Some(page) = &mut page {
-                page.rows.retain(|row| row.summary.as_ref().is_none_or(|object| object.generation >= generation));
-            }
-            ListEvent::Page { stream, page }
+        let page_event = move |mut page: Box<ListPage>| {
+            // Another node may not know yet that a generation has ended, and hints outlast their generation.
+            page.rows.retain(|row| row.summary.as_ref().is_none_or(|object| object.generation >= generation));
+            ListEvent::Page { stream, page: Some(page) }
         };
+
         if from == this {
             rondo_host::spawn(async move {
                 let page = driver.pages.read(driver.local.store(), query.clone(), planned).await;
-                deliver(listed(page.ok().map(Box::new)), driver.view_after_move(&query, planned));
+                if let Some(view) = driver.view_after_move(&query, planned) {
+                    return deliver(ListEvent::Moved { stream, view });
+                }
+
+                deliver(match page {
+                    Ok(page) => page_event(Box::new(page)),
+                    Err(_) => ListEvent::Page { stream, page: None },
+                });
             });
             return;
         }
+
         let want = query.want;
-        let reply = Box::new(move |result| match result {
-            Ok(ReplicaReply::Listed(page)) => deliver(listed(Some(page)), None),
-            Ok(ReplicaReply::Value(ReplicaValue::Digest(digest))) if want == Want::Digest => {
-                deliver(ListEvent::Digest { stream, digest }, None);
-            }
-            Ok(ReplicaReply::Moved(_)) => deliver(listed(None), (driver.newest_view)()),
-            _ => deliver(listed(None), None),
+        let reply = Box::new(move |result| {
+            deliver(match result {
+                Ok(ReplicaReply::Listed(page)) => page_event(page),
+                Ok(ReplicaReply::Value(ReplicaValue::Digest(digest))) if want == Want::Digest => {
+                    ListEvent::Digest { stream, digest }
+                }
+                Ok(ReplicaReply::Moved(_)) if let Some(view) = (driver.newest_view)() => {
+                    ListEvent::Moved { stream, view }
+                }
+                _ => ListEvent::Page { stream, page: None },
+            });
         });
         self.replicas.send(from, ReplicaRequest::List(Box::new(query)), planned, trace, deadline, reply);
     }
 }
 
+/// The size of the documents that arrive with an event.
 fn document_bytes(event: &ListEvent) -> usize {
     let ListEvent::Page { page: Some(page), .. } = event else { return 0 };
-    page.rows.iter().filter_map(|row| Some(row.summary.as_ref()?.document_bytes())).sum()
+    page.rows.iter().filter_map(|row| row.summary.as_ref()).map(|object| object.document_bytes()).sum()
 }

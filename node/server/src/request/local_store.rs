@@ -1,10 +1,15 @@
-//! This node's store, for the workers, which never wait for the disk.
+//! This node's store as the worker threads use it, both as coordinators and as replicas.
 //!
-//! Each operation is tried with what is in memory. If that is not enough, a disk thread repeats it (`disk.rs`). The
-//! caller's callback gets the result once, before the call returns or later, from any thread.
+//! A worker serves thousands of connections, so it must never wait for the disk. Each operation is first tried with
+//! what is in memory. If that is not enough, a disk thread repeats it (`disk.rs`). The caller's callback gets the
+//! result exactly once, either before the call returns or later, from any thread.
 //!
-//! `planned` is the epoch that the operation was planned with. If the key's partition has other replicas by now, the result
-//! is [`StoreError::Moved`].
+//! Two ideas recur in this file:
+//!
+//! - `planned` is the epoch of the topology for which the operation was planned. If the key's partition has other
+//!   replicas by now, the result is [`StoreError::Moved`].
+//! - Just before the store writes, it calls a `claim` function. That returns the callback for the end of the write, or
+//!   `None` to cancel the write because it has become too late.
 
 use std::sync::Arc;
 
@@ -45,11 +50,14 @@ impl LocalStore {
         self.disk.jobs_total()
     }
 
-    /// Performs a client's write ([`Store::update`]). If memory was enough, the result is returned, so that the caller
-    /// has it before it handles `durable`. Otherwise a disk thread calls `updated` with it. If it is `Ok`, `durable` is
-    /// called when the write has ended.
+    /// Performs a client's write ([`Store::update`]).
     ///
-    /// Nothing is written unless `may_begin` is true, also once the store has admitted the write and read the current object.
+    /// If memory was enough, the result is returned, so that the caller has it before it handles `durable`. Otherwise
+    /// this returns `None`, and a disk thread calls `updated` with the result. After an `Ok`, `durable` is called when
+    /// the write has ended.
+    ///
+    /// Nothing is written unless `may_begin` is true. It is checked at the start, and again once the store has admitted
+    /// the write and read the current object.
     #[allow(clippy::too_many_arguments, reason = "the parts of one write, passed on")]
     pub(crate) fn update(
         &self,
@@ -65,18 +73,24 @@ impl LocalStore {
         if !may_begin() {
             return Some(Err(StoreError::GivenUp));
         }
+
+        // If the store does not claim the callback, it is still here for the disk thread.
         let mut durable = Some(durable);
-        let claim = || durable.take_if(|_| may_begin()).map(|durable| -> WriteCallback { Box::new(durable) });
+        let claim = || -> Option<WriteCallback> {
+            let durable = durable.take_if(|_| may_begin())?;
+            Some(Box::new(durable))
+        };
         let result = self.store.update(&key, &change, &hint_for, planned, IoMode::NonBlocking, claim);
-        match (result, durable) {
-            (Err(StoreError::NeedsDisk), Some(durable)) => {
-                self.disk.submit(
-                    UpdateJob::new(key, *change, hint_for, updated, durable).planned(planned).only_if(may_begin),
-                );
-                None
-            }
-            (result, _) => Some(result),
+
+        if matches!(result, Err(StoreError::NeedsDisk))
+            && let Some(durable) = durable
+        {
+            let job = UpdateJob::new(key, *change, hint_for, updated, durable);
+            self.disk.submit(job.planned(planned).only_if(may_begin));
+            return None;
         }
+
+        Some(result)
     }
 
     /// Applies a client's write to the hints that are kept for the replicas, and keeps the result as a hint for each of
@@ -92,11 +106,12 @@ impl LocalStore {
         updated: impl FnOnce(Result<Updated, StoreError>) + Send + 'static,
         durable: impl FnOnce(Result<(), EngineError>) + Send + 'static,
     ) {
-        self.disk.submit(UpdateJob::hints(key, change, hint_for, updated, durable).planned(planned).only_if(may_begin));
+        let job = UpdateJob::hints(key, change, hint_for, updated, durable);
+        self.disk.submit(job.planned(planned).only_if(may_begin));
     }
 
-    /// Performs a replica's write ([`Store::merge`]). `merged` is called when it is durable, with the versions that were
-    /// kept beside it, or when it has failed.
+    /// Performs a replica's write ([`Store::merge`]). `merged` is called when the write has failed, or when it is
+    /// durable. In that case it gets the concurrent versions that were kept beside the new one.
     pub(crate) fn merge(
         &self,
         key: Key,
@@ -107,26 +122,28 @@ impl LocalStore {
         merged: impl FnOnce(Result<ConcurrentDots, StoreError>) + Send + 'static,
     ) {
         tracing::trace!(target: "rondo::step", "merge into {key:?}");
+
         // Either the store keeps the callback, or it returns an error. Both cases share `merged`, which is taken once.
         let merged = Arc::new(Mutex::new(Some(merged)));
-        let later = merged.clone();
+        let merged_for_store = merged.clone();
         let claim = |concurrent| -> Option<WriteCallback> {
             Some(Box::new(move |result: Result<(), EngineError>| {
-                call(&later, result.map(|()| concurrent).map_err(StoreError::from));
+                call_once(&merged_for_store, result.map(|()| concurrent).map_err(StoreError::from));
             }))
         };
+
         match self.store.merge_built_on(&key, &object, base, durability, planned, IoMode::NonBlocking, claim) {
             Ok(_) => {}
             Err(StoreError::NeedsDisk) => {
-                let reply = move |result| call(&merged, result);
+                let reply = move |result| call_once(&merged, result);
                 self.disk.submit(MergeJob::new(key, object, base, durability, planned, reply));
             }
-            Err(error) => call(&merged, Err(error)),
+            Err(error) => call_once(&merged, Err(error)),
         }
     }
 
-    /// Carries out a request as the leader of its key ([`Registers::propose`]). `proposed` gets the result. If it is `Ok`,
-    /// `durable` is called too, before or after that.
+    /// Carries out a request on a register as its leader ([`Registers::propose`]). `proposed` gets the result. If the
+    /// result is `Ok`, `durable` is called too, either before or after `proposed`.
     pub(crate) fn propose(
         &self,
         proposal: Proposal,
@@ -137,21 +154,30 @@ impl LocalStore {
         durable: impl FnOnce(Result<(), EngineError>) + Send + 'static,
     ) {
         tracing::trace!(target: "rondo::step", "propose {:?}", proposal.key);
-        let (key, durable) = (proposal.key.clone(), Arc::new(Mutex::new(Some(durable))));
+
+        let key = proposal.key.clone();
+        let durable = Arc::new(Mutex::new(Some(durable)));
+
+        // This runs here, and again on a disk thread if need be. There, `is_wanted` is false if the job has timed out.
         let propose = move |store: &Store, mode, is_wanted: &dyn Fn() -> bool| {
             let durable = durable.clone();
-            let done = || -> WriteCallback { Box::new(move |result| call(&durable, result)) };
-            let claim = || (may_begin() && is_wanted()).then(done);
+            let claim = || -> Option<WriteCallback> {
+                if !may_begin() || !is_wanted() {
+                    return None;
+                }
+                Some(Box::new(move |result| call_once(&durable, result)))
+            };
             store.registers().propose(&proposal, consulted.as_ref(), planned, mode, claim)
         };
+
         match propose(&self.store, IoMode::NonBlocking, &|| true) {
             Err(StoreError::NeedsDisk) => self.disk.submit(CallJob::new(propose, proposed).on(key)),
             result => proposed(result),
         }
     }
 
-    /// Writes a version that the leader of a round sends ([`Registers::accept`]). `accepted` is called when it is durable, or
-    /// when it has failed.
+    /// Writes a version of a register that the leader of a round has sent ([`Registers::accept`]). `accepted` is called
+    /// when the version is durable, or when the write has failed.
     #[allow(clippy::too_many_arguments, reason = "the parts of one message, passed on")]
     pub(crate) fn accept(
         &self,
@@ -169,7 +195,7 @@ impl LocalStore {
         });
     }
 
-    /// Like [`accept`](Self::accept), even if the free space is below the reserve.
+    /// Like [`accept`](Self::accept), but writes even if the free space is below the reserve.
     pub(crate) fn accept_into_reserve(
         &self,
         key: Key,
@@ -184,7 +210,7 @@ impl LocalStore {
         });
     }
 
-    /// Like [`accept`](Self::accept), for a version that should be here ([`Registers::confirm`]).
+    /// Like [`accept`](Self::accept), for a version that this node should already have ([`Registers::confirm`]).
     pub(crate) fn confirm(
         &self,
         key: Key,
@@ -213,6 +239,7 @@ impl LocalStore {
         });
     }
 
+    /// Tries `write` in memory, and otherwise on a disk thread. `written` gets the final result.
     fn write_version(
         &self,
         key: Key,
@@ -222,27 +249,32 @@ impl LocalStore {
         + Sync
         + 'static,
     ) {
-        // Either the store keeps the callback, or it returns an error.
+        // Either the store keeps the callback, or it returns an error. Both cases share `written`, which is taken once.
         let written = Arc::new(Mutex::new(Some(written)));
-        let later = written.clone();
-        let write = move |store: &Store, mode, is_wanted: &dyn Fn() -> bool| {
-            let mut claim = || {
-                let written = later.clone();
-                let done = || -> WriteCallback {
-                    Box::new(move |result: Result<(), EngineError>| call(&written, result.map_err(StoreError::from)))
-                };
-                is_wanted().then(done)
+        let written_for_store = written.clone();
+
+        // On a disk thread, `is_wanted` is false if the job has timed out.
+        let attempt = move |store: &Store, mode, is_wanted: &dyn Fn() -> bool| {
+            let mut claim = || -> Option<WriteCallback> {
+                if !is_wanted() {
+                    return None;
+                }
+                let written = written_for_store.clone();
+                Some(Box::new(move |result| call_once(&written, result.map_err(StoreError::from))))
             };
             write(store, mode, &mut claim)
         };
-        let failed = move |result: Result<(), StoreError>| {
+
+        // `Ok` only means that the write is queued. The store reports its end through the callback.
+        let report_failure = move |result: Result<(), StoreError>| {
             if result.is_err() {
-                call(&written, result);
+                call_once(&written, result);
             }
         };
-        match write(&self.store, IoMode::NonBlocking, &|| true) {
-            Err(StoreError::NeedsDisk) => self.disk.submit(CallJob::new(write, failed).on(key)),
-            result => failed(result),
+
+        match attempt(&self.store, IoMode::NonBlocking, &|| true) {
+            Err(StoreError::NeedsDisk) => self.disk.submit(CallJob::new(attempt, report_failure).on(key)),
+            result => report_failure(result),
         }
     }
 
@@ -308,6 +340,8 @@ impl LocalStore {
         let (sender, measured) = oneshot::channel();
         let measure = move |store: &Store, mode, _: &dyn Fn() -> bool| Ok(store.size(&key, mode));
         self.disk.submit(CallJob::new(measure, move |size| drop(sender.send(size))));
+
+        // The size is unknown if the job was dropped or refused.
         measured.await.ok()?.ok()?
     }
 
@@ -318,7 +352,7 @@ impl LocalStore {
 }
 
 /// Calls a shared callback, unless it was called before.
-fn call<T>(callback: &Mutex<Option<impl FnOnce(T)>>, result: T) {
+fn call_once<T>(callback: &Mutex<Option<impl FnOnce(T)>>, result: T) {
     let callback = callback.lock().take();
     if let Some(callback) = callback {
         callback(result);

@@ -1,4 +1,7 @@
-//! Reads pages of listings on separate threads, few at a time, so that they neither block a worker nor occupy the disk.
+//! Reads the pages of listings from the local store, for this node and for other coordinators.
+//!
+//! A page is a scan of many rows. Pages are read on separate threads, so that they block no worker, and only a few at a
+//! time, so that they leave the disk free for other requests. The other pages wait in a bounded queue.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,25 +19,25 @@ use tokio::time::{Instant, timeout_at};
 const WAITING_MAX: usize = 256;
 /// Maximum size of a page in bytes.
 const PAGE_BYTES_MAX: usize = 512 << 10;
-/// A page of few rows spends most of its time waiting for the disk, if they are not cached. So this many small pages may be
-/// read in place of one large page.
+/// A page of a few uncached rows spends most of its time waiting for the disk. So this many small pages may be read in
+/// place of one large page.
 const PERMITS_PER_LARGE_PAGE: u32 = 8;
 /// A page takes one permit for so many rows.
 const ROWS_PER_PERMIT: u32 = 128;
 /// If all pages that are being read take longer than this, the disk may hang.
 const PAGE_MAX: Duration = Duration::from_millis(300);
-/// If a page was queued for longer than this, the disk is slow: nodes admit only a second of listings.
+/// If a page was queued for longer than this, the disk is slow, because nodes admit only a second's worth of listings.
 const QUEUE_MAX: Duration = Duration::from_millis(1_500);
 
-/// Reader of pages. All workers share it.
+/// The reader of pages. All workers share it.
 pub(crate) struct Pages {
     /// Permits for pages that are queued or being read.
-    taken: Arc<Semaphore>,
+    admitted: Arc<Semaphore>,
     /// Permits for pages that are being read.
     reading: Arc<Semaphore>,
-    /// The listings that this node coordinates queue for this.
+    /// The single permit for which the listings that this node coordinates queue in [`Self::wait_for_turn`].
     turns: Semaphore,
-    /// Until when the disk counts as quick, unless the read of another page begins.
+    /// Until when the disk counts as quick. It is set anew whenever the read of a page begins.
     quick_until: Mutex<Instant>,
 }
 
@@ -42,24 +45,36 @@ impl Pages {
     /// Creates a reader that reads at most `at_once` large pages at a time.
     pub(crate) fn new(at_once: usize) -> Arc<Self> {
         let permits = at_once * PERMITS_PER_LARGE_PAGE as usize;
-        let (taken, reading) = (Semaphore::new(permits + WAITING_MAX), Semaphore::new(permits));
-        let (turns, quick_until) = (Semaphore::new(1), Mutex::new(Instant::now()));
-        Arc::new(Self { taken: Arc::new(taken), reading: Arc::new(reading), turns, quick_until })
+
+        Arc::new(Self {
+            admitted: Arc::new(Semaphore::new(permits + WAITING_MAX)),
+            reading: Arc::new(Semaphore::new(permits)),
+            turns: Semaphore::new(1),
+            quick_until: Mutex::new(Instant::now()),
+        })
     }
 
-    /// Waits until a listing may ask for a page: one at a time, each after the pages that are queued. So in an overload, listings
-    /// wait here, where no replica seems late, and not for their pages (`docs/decisions/0050-overload.md`).
+    /// Waits until a listing may request a page. Listings pass one at a time, each after the pages that are queued.
     ///
-    /// No listing waits for a disk that hangs or is far behind, because other replicas can answer.
+    /// So in an overload, a listing waits here and not for its pages, where the wait would make replicas seem late
+    /// (`docs/decisions/0050-overload.md`).
     pub(crate) async fn wait_for_turn(&self) {
         if self.reading.available_permits() > 0 {
             return;
         }
+
         let _turn = self.turns.acquire().await;
+
+        // The semaphore is fair, so this permit arrives once the pages that are queued now have begun.
         let mut after_the_queue = pin!(self.reading.acquire());
         loop {
-            let until = *self.quick_until.lock();
-            if until <= Instant::now() || timeout_at(until, &mut after_the_queue).await.is_ok() {
+            // No listing waits for a disk that hangs or is far behind, because other replicas can respond.
+            let quick_until = *self.quick_until.lock();
+            if quick_until <= Instant::now() {
+                return;
+            }
+
+            if timeout_at(quick_until, &mut after_the_queue).await.is_ok() {
                 return;
             }
         }
@@ -67,20 +82,24 @@ impl Pages {
 
     /// Waits until a page of so many rows may be read.
     async fn begin(&self, rows: u32) -> Result<OwnedSemaphorePermit, Refusal> {
-        let queued = Instant::now();
+        let queued_at = Instant::now();
         let permits = rows.div_ceil(ROWS_PER_PERMIT).clamp(1, PERMITS_PER_LARGE_PAGE);
         let reading = self.reading.clone().acquire_many_owned(permits).await.map_err(|_| Refusal::Busy)?;
+
         let now = Instant::now();
-        *self.quick_until.lock() = if now - queued < QUEUE_MAX { now + PAGE_MAX } else { now };
+        let is_disk_keeping_up = now - queued_at < QUEUE_MAX;
+        *self.quick_until.lock() = if is_disk_keeping_up { now + PAGE_MAX } else { now };
+
         Ok(reading)
     }
 
-    /// Reads a page, or returns why it was refused. `planned` is the epoch that the listing was planned with. Partitions
-    /// with other replicas by now are reported as not trusted.
+    /// Reads a page, or returns why it was refused. `planned` is the epoch that the listing was planned with.
+    /// Partitions with other replicas by now are reported as not trusted.
     pub(crate) async fn read(&self, store: &Arc<Store>, query: ListQuery, planned: Epoch) -> Result<ListPage, Refusal> {
         let store = store.clone();
         self.read_with(query.rows_max, move || {
-            let (range, rows_max) = (&query.range, query.rows_max as usize);
+            let range = &query.range;
+            let rows_max = query.rows_max as usize;
             match query.want {
                 Want::Object | Want::Digest => store.list(range, planned, rows_max, PAGE_BYTES_MAX),
                 Want::Hinted => store.hints().list(range, rows_max, PAGE_BYTES_MAX),
@@ -97,12 +116,13 @@ impl Pages {
             .await
     }
 
+    /// Queues for the permits of a page, and then calls `read` on a separate thread.
     async fn read_with<T: Send + 'static>(
         &self,
         rows: u32,
         read: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, Refusal> {
-        let _taken = self.taken.try_acquire().map_err(|_| Refusal::Busy)?;
+        let _admitted = self.admitted.try_acquire().map_err(|_| Refusal::Busy)?;
         let reading = self.begin(rows).await?;
 
         let page = spawn_blocking(move || {

@@ -1,4 +1,14 @@
-//! Runs requests on linearizable buckets ([`Register`]), and serves those of other nodes.
+//! Coordinates requests in linearizable buckets, by carrying out the actions of the [`Register`] state machine.
+//!
+//! Each key of such a bucket is a register. Its writes go through a *leader*, which is a replica that a majority has
+//! elected for a numbered *round*. The state machine either forwards a request to the leader, or leads it on this node.
+//!
+//! - `register/elections.rs` makes this node a leader.
+//! - `register/leases.rs` lets a leader serve reads from its own copy.
+//! - `register/acceptor.rs` serves the messages of other nodes.
+//!
+//! A key can hold an *intent*, the lock of an unfinished transaction. This file leaves intents as they are. A client's
+//! request comes here through `transaction/resolving.rs`, which resolves them.
 
 mod acceptor;
 mod elections;
@@ -30,16 +40,19 @@ pub(crate) use elections::Elections;
 const SETTLING_TIMEOUT: Now = Now::from_secs(5);
 
 /// What every action of a request needs.
-struct Context<'a> {
+struct ActionContext<'a> {
     key: &'a Key,
+    n: ReplicationFactor,
+    /// The epoch of the topology for which the request was planned.
     planned: Epoch,
     trace: Option<&'a Trace>,
-    /// Bounded by the number of actions, which have one or two events each.
+    /// Takes the results of actions. It is bounded by the number of actions, which have one or two events each.
     events: &'a UnboundedSender<(StepNumber, RegisterEvent)>,
 }
 
 impl Driver {
-    /// Carries out a request, and leaves intents as they are. Its work ends with the answer, or when the client disconnects.
+    /// Carries out a request, and leaves intents as they are. Its work ends with the response, or when the client
+    /// disconnects.
     pub(crate) async fn register(
         self: &Arc<Self>,
         request: RegisterRequest,
@@ -49,7 +62,7 @@ impl Driver {
         self.try_register(request, view, trace).await.0
     }
 
-    /// Like [`register`](Self::register), but gives the request back.
+    /// Like [`register`](Self::register), but gives the request back, so that the caller can repeat it.
     pub(crate) async fn try_register(
         self: &Arc<Self>,
         mut request: RegisterRequest,
@@ -58,69 +71,85 @@ impl Driver {
     ) -> (Answered<RegisterAnswer>, RegisterRequest) {
         let rule = self.local.store().buckets().rule_of(request.key.bucket());
         let is_read = matches!(request.operation, Operation::Read);
+
         if let Some(answer) = self.read_leased(&mut request, &view) {
-            let result =
-                self.check_unconverted(request.key.bucket(), request.n, rule.readable_since()).map(|()| answer);
-            return (Answered { result, steps: None }, request);
+            let unconverted = self.check_unconverted(request.key.bucket(), request.n, rule.readable_since());
+            return (Answered { result: unconverted.map(|()| answer), steps: None }, request);
         }
-        self.date(&mut request, &view);
+
+        self.stamp_first_attempt(&mut request, &view);
         tracing::trace!(target: "rondo::step", "start a Register for {:?}", request.key);
-        let (key, n, deadline) = (request.key.clone(), request.n, request.deadline);
-        let (mut wake_at, last_loss) = (deadline, view.topology().last_loss(n));
-        let (began, mut took, mut steps) = (self.clock.now(), Duration::ZERO, Steps::default());
+
+        let key = request.key.clone();
+        let n = request.n;
+        let deadline = request.deadline;
+        let last_loss = view.topology().last_loss(n);
+        let began = self.clock.now();
+
+        let mut wake_at = deadline;
+        let mut took = Duration::ZERO;
+        let mut steps = Steps::default();
         let (mut register, mut actions) = Register::start(request, &view, &self.options, began);
         let (events, mut received) = unbounded_channel();
+
         loop {
             let planned = register.planned();
             for action in actions {
-                let context = Context { key: &key, planned, trace: trace.as_deref(), events: &events };
                 if let RegisterAction::Send { to, .. } = action {
-                    steps.ask(took, to);
+                    steps.note_request(took, to);
                 }
+
                 match action {
                     RegisterAction::Answer(mut result) => {
+                        // The bucket may have been converted to another mode while the request ran.
                         if let Ok(RegisterAnswer::Read(read)) = result {
                             result = read.in_generation(rule.generation).map(RegisterAnswer::Read);
                         }
                         if is_read {
                             result = self.check_unconverted(key.bucket(), n, rule.readable_since()).and(result);
                         }
+
                         return (Answered { result, steps: self.slow_steps(&steps, took) }, register.into_request());
                     }
                     RegisterAction::WakeAt(at) => wake_at = at,
-                    RegisterAction::Elect { step, above, failed_in } => {
-                        let events = events.clone();
-                        let elected = move |elected| drop(events.send((step, RegisterEvent::Elected(elected))));
-                        self.elect(key.token(), n, above, failed_in, elected);
+                    action => {
+                        let context = ActionContext { key: &key, n, planned, trace: trace.as_deref(), events: &events };
+                        self.start_register_action(action, &context);
                     }
-                    RegisterAction::NoteVersion { dot, confirmed_in } => {
-                        self.local.store().registers().note_version(&key, dot, confirmed_in);
-                    }
-                    action => self.carry_out_on_register(action, &context),
                 }
             }
+
             let event = timeout_at(self.clock.instant(wake_at), received.recv()).await;
             view = (self.newest_view)().unwrap_or(view);
-            // A request that was waiting for the lost replicas must not go on with their empty successors.
-            if view.topology().last_loss(n) != last_loss && !mutant("serves lost registers") {
+
+            // A request that was waiting for replicas that are now lost must not go on with their empty successors.
+            let serves_lost_registers = mutant("serves lost registers");
+            let has_lost_replicas = view.topology().last_loss(n) != last_loss;
+            if has_lost_replicas && !serves_lost_registers {
                 return (without_replicas(n, Outcome::Unknown).into(), register.into_request());
             }
+
             let now = self.clock.now();
             took = now.saturating_sub(began);
             actions = match event {
                 Ok(event) => {
                     let (step, event) = event.expect("invariant: `events` keeps the channel open");
                     steps.note_of_register(took, &event);
+
+                    // After a setback, the leader may have failed for lack of time. As before a wake-up, it gets more
+                    // time if the other replicas are no quicker.
                     if matches!(&event, RegisterEvent::Reply { result: Ok(reply), .. } if reply.is_setback()) {
                         self.with_measure(&view, |measure| register.compare(measure, now));
                     }
                     register.on_event(step, event, &view, now)
                 }
-                Err(_) => {
+                Err(_timed_out) => {
                     wake_at = deadline;
                     self.with_measure(&view, |measure| register.compare(measure, now));
+
                     let actions = register.on_wake(&view, now);
-                    if !matches!(actions[..], [RegisterAction::WakeAt(_)]) {
+                    let only_waits_again = matches!(actions[..], [RegisterAction::WakeAt(_)]);
+                    if !only_waits_again {
                         steps.note_of_register(took, &RegisterEvent::Wake);
                     }
                     actions
@@ -129,21 +158,25 @@ impl Driver {
         }
     }
 
-    /// Gives a client's write the time by which a second leader tells that it was not carried out. That says nothing of the attempts
-    /// that the client has sent to other nodes. The fastest clock counts, so that earlier writes have earlier receipts.
-    fn date(&self, request: &mut RegisterRequest, view: &View) {
-        let is_first = matches!(request.origin, Origin::Client { .. }) && !request.was_attempted;
-        if let Operation::Write(change) | Operation::Add(.., change) = &mut request.operation
-            && is_first
-            && change.attempt.asked_us == 0
-            && view.cluster_version() >= ClusterVersion::CONFIRMATIONS
-        {
+    /// Records in a client's write when this node first attempts it.
+    ///
+    /// None of this node's attempts leaves a receipt with an earlier time, so a second leader can use the time to tell
+    /// that the write was not carried out. That says nothing of attempts that the client has sent to other nodes.
+    fn stamp_first_attempt(&self, request: &mut RegisterRequest, view: &View) {
+        let is_first_attempt = matches!(request.origin, Origin::Client { .. }) && !request.was_attempted;
+        if !is_first_attempt {
+            return;
+        }
+
+        let (Operation::Write(change) | Operation::Add(.., change)) = &mut request.operation else { return };
+        if change.attempt.asked_us == 0 && view.cluster_version() >= ClusterVersion::CONFIRMATIONS {
+            // The fastest clock counts, so that earlier writes have earlier receipts.
             change.attempt.asked_us = self.local.store().clock().fastest_us();
         }
     }
 
-    /// Lets all replicas of a key have the same version. After a success, this node has one with at least this counter. Reaping
-    /// relies on that.
+    /// Brings all replicas of a key to the same version. After a success, this node has a version with at least this
+    /// counter, which reaping relies on.
     pub(crate) async fn settle(self: Arc<Self>, key: Key, counter: u64) -> Result<(), Failure> {
         let view = (self.newest_view)().ok_or(Failure::Busy)?;
         let request = RegisterRequest {
@@ -157,44 +190,70 @@ impl Driver {
             origin: Origin::Client { write_id: NonZeroU64::MIN },
         };
         let planned = view.placement(key.token(), request.n).since;
+
         let object = match self.register(request, view, None).await.result? {
             RegisterAnswer::Read(read) if read.object.context.highest(ActorId::REGISTER) >= counter => read.object,
-            // The replica with that version has answered the leader too late.
+            // The replica that has the version with this counter has responded to the leader too late.
             _ => return Err(Failure::Busy),
         };
+
         let (sender, learnt) = oneshot::channel();
         self.local.learn(key, object.encode(), planned, move |result| drop(sender.send(result)));
-        learnt.await.ok().and_then(Result::ok).ok_or(Failure::Busy)
+        match learnt.await {
+            Ok(Ok(())) => Ok(()),
+            _ => Err(Failure::Busy),
+        }
     }
 
-    fn carry_out_on_register(self: &Arc<Self>, action: RegisterAction, context: &Context<'_>) {
-        let (key, planned, events) = (context.key.clone(), context.planned, context.events.clone());
-        // The receiver is gone if the request has ended.
-        let deliver = move |event| drop(events.send(event));
+    /// Starts an action whose result, if it has one, is sent to the request's channel of events.
+    fn start_register_action(self: &Arc<Self>, action: RegisterAction, context: &ActionContext<'_>) {
+        let &ActionContext { key, n, planned, trace, .. } = context;
+
         match action {
+            RegisterAction::Elect { step, above, failed_in } => {
+                let deliver = context.deliverer(step);
+                self.elect(key.token(), n, above, failed_in, move |elected| deliver(RegisterEvent::Elected(elected)));
+            }
+            RegisterAction::NoteVersion { dot, confirmed_in } => {
+                self.local.store().registers().note_version(key, dot, confirmed_in);
+            }
             RegisterAction::ReadHere(step) => {
-                self.local.read(key, planned, move |read| deliver((step, RegisterEvent::ReadHere(read.ok()))));
+                let deliver = context.deliverer(step);
+                self.local.read(key.clone(), planned, move |read| deliver(RegisterEvent::ReadHere(read.ok())));
             }
             RegisterAction::ProposeHere { step, proposal, consulted, begin_until } => {
-                let (clock, later) = (self.clock, deliver.clone());
+                let clock = self.clock;
                 let may_begin = move || clock.now() <= begin_until;
-                let proposed = move |proposed| deliver((step, RegisterEvent::Proposed(proposed)));
-                let durable = move |result: Result<_, _>| later((step, RegisterEvent::Durable(result.is_ok())));
-                self.local.propose(*proposal, consulted, planned, may_begin, proposed, durable);
+
+                let deliver = context.deliverer(step);
+                let on_proposed = move |proposed| deliver(RegisterEvent::Proposed(proposed));
+                let deliver = context.deliverer(step);
+                let on_durable = move |result: Result<_, _>| deliver(RegisterEvent::Durable(result.is_ok()));
+
+                self.local.propose(*proposal, consulted, planned, may_begin, on_proposed, on_durable);
             }
-            RegisterAction::LearnHere(object) => self.local.learn(key, object, planned, |_| {}),
+            RegisterAction::LearnHere(object) => self.local.learn(key.clone(), object, planned, |_| {}),
             RegisterAction::Send { step, to, request, deadline } => {
-                let reply = Box::new(move |result| deliver((step, RegisterEvent::Reply { from: to, result })));
-                self.replicas.send(to, request, planned, context.trace, deadline, reply);
+                let deliver = context.deliverer(step);
+                let reply = Box::new(move |result| deliver(RegisterEvent::Reply { from: to, result }));
+                self.replicas.send(to, request, planned, trace, deadline, reply);
             }
-            RegisterAction::Elect { .. }
-            | RegisterAction::NoteVersion { .. }
-            | RegisterAction::WakeAt(_)
-            | RegisterAction::Answer(_) => unreachable!("`register` handles these"),
+            RegisterAction::WakeAt(_) | RegisterAction::Answer(_) => unreachable!("`register` handles these"),
         }
     }
 }
 
+impl ActionContext<'_> {
+    /// Returns a callback that hands an event to the state machine, as the result of this step.
+    fn deliverer(&self, step: StepNumber) -> impl FnOnce(RegisterEvent) + Send + use<> {
+        let events = self.events.clone();
+
+        // The receiver is gone if the request has ended.
+        move |event| drop(events.send((step, event)))
+    }
+}
+
+/// The failure of a request that needs a majority of N replicas, and cannot use any of them.
 pub(crate) fn without_replicas(n: ReplicationFactor, outcome: Outcome) -> Failure {
     Failure::Unavailable { required: n.get() / 2 + 1, acked: 0, n: n.get(), outcome }
 }

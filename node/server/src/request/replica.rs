@@ -1,4 +1,10 @@
-//! The replica's side: serves operations of other coordinators from the local store.
+//! The replica's side of a request: serves the operations that other coordinators send to this node.
+//!
+//! The peer port calls [`receive`] for each operation, on a worker thread. Most operations read or write the local
+//! store. The exception is a *forwarded* write, which this node coordinates on behalf of the sender.
+//!
+//! Each operation carries `planned`, the epoch of the topology for which it was planned. If its partition has other
+//! replicas by now, the reply names them, so that the coordinator can continue with them (C15).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,11 +21,11 @@ use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{Found, KeyHints, StoreError, Stored};
 use rondo_storage::versions::counted_siblings_bytes;
+use rondo_traces::{Span, SpanPosition};
 
 use crate::base::budget::{Budget, Reservation};
 use crate::request::drive::Driver;
 use crate::request::register;
-use rondo_traces::{Span, SpanPosition};
 
 /// Delivered hints are refused above this number of batches in the writer's queue: an eighth of its default limit.
 const BACKLOG_MAX: usize = 512;
@@ -35,21 +41,26 @@ pub(crate) fn receive(
 ) {
     tracing::trace!(target: "rondo::step", "serve {:?}", request.subject());
     let age = time_queued(&request, arrival.remaining) + arrival.travelled;
+
     if let ReplicaRequest::Merge { key, .. } = &request {
         driver.local.store().peer_disks().note_write(from, key);
     }
+
     if let Some(trace) = &arrival.trace {
-        let (operation, request_id, (_, key)) =
-            (TrafficClass::of(&request).name(), &trace.request_id, request.subject());
+        let operation = TrafficClass::of(&request).name();
+        let request_id = &trace.request_id;
+        let (_, key) = request.subject();
         tracing::debug!(%request_id, %trace, %from, operation, key, "replica operation");
     }
+
     let reply = traced(&request, arrival.trace.as_deref(), reply);
     serve(driver, view, from, request, age, arrival, reply);
 }
 
-/// Records the operation in the trace of the client's request, until its reply.
+/// Records the operation as a span in the trace of the client's request. The returned callback ends the span.
 fn traced(request: &ReplicaRequest, trace: Option<&Trace>, reply: ReplyTo) -> ReplyTo {
-    let place = trace.map(|trace| SpanPosition { trace: trace.trace_id, span: trace.parent_id, flags: trace.flags });
+    let Some(trace) = trace else { return reply };
+
     let name = match TrafficClass::of(request) {
         TrafficClass::Read => "replica read",
         TrafficClass::Write => "replica write",
@@ -57,18 +68,23 @@ fn traced(request: &ReplicaRequest, trace: Option<&Trace>, reply: ReplyTo) -> Re
         TrafficClass::List => "replica list",
         TrafficClass::Background | TrafficClass::Hint => "repair",
     };
-    match place.and_then(|place| Span::begin(name, Some(place))) {
-        Some(span) => Box::new(move |result| {
-            drop(span);
-            reply(result);
-        }),
-        None => reply,
-    }
+    let parent = SpanPosition { trace: trace.trace_id, span: trace.parent_id, flags: trace.flags };
+    let Some(span) = Span::begin(name, Some(parent)) else { return reply };
+
+    Box::new(move |result| {
+        drop(span);
+        reply(result);
+    })
 }
 
-/// How long a forwarded write waited for a connection at its sender, which did not know that when it stated the
-/// remaining time. If the write began as if it had just been sent, it could follow the same write by another replica, and
-/// even what has replaced that since.
+/// How long a forwarded write waited for a connection at its sender. It is the difference between the remaining time
+/// that was stated when the write was built, and the time that was `remaining` when it was actually sent.
+///
+/// That wait must count towards the write's age:
+///
+/// 1. The write waits in the sender's queue, because this node is unreachable.
+/// 2. The sender gives up, and another replica carries out the write. A later write replaces it.
+/// 3. The connection returns. If the write counted as just sent, this node would apply it on top of the later one.
 fn time_queued(request: &ReplicaRequest, remaining: Duration) -> Duration {
     match request {
         ReplicaRequest::Forward(write) => Duration::from_millis(write.remaining_ms.into()).saturating_sub(remaining),
@@ -88,7 +104,7 @@ fn time_queued(request: &ReplicaRequest, remaining: Duration) -> Duration {
     }
 }
 
-/// Serves one operation that was sent at most `age` ago. Calls `reply` once. A merge is answered when it is durable.
+/// Serves one operation that was sent at most `age` ago. Calls `reply` once. A merge is acknowledged once durable.
 fn serve(
     driver: &Arc<Driver>,
     view: Option<Arc<View>>,
@@ -100,59 +116,66 @@ fn serve(
 ) {
     let Some(view) = view else { return reply(Ok(ReplicaReply::Refused(Refusal::Storage))) };
     let Arrival { planned, trace, .. } = arrival;
+
     match request {
         ReplicaRequest::Merge { key, object, base, durability } => {
             merge(driver, key, object, base, durability, planned, reply);
         }
-        // This node has left its cluster, and will end.
-        ReplicaRequest::Hint { .. } if view.topology().member(view.this()).is_none() => {
-            reply(Ok(ReplicaReply::Refused(Refusal::Busy)));
-        }
         ReplicaRequest::Hint { target, key, object, durability } => {
-            let kept = move |kept| reply(Ok(ReplicaReply::to_merge(kept)));
-            driver.local.keep_hint(target, key, object, durability, kept);
+            // A node that has left its cluster is about to stop.
+            if view.topology().member(view.this()).is_none() {
+                return reply(Ok(ReplicaReply::Refused(Refusal::Busy)));
+            }
+
+            let on_kept = move |kept| reply(Ok(ReplicaReply::to_merge(kept)));
+            driver.local.keep_hint(target, key, object, durability, on_kept);
         }
-        // Client requests come first. The sender keeps the hint, and sends it again.
-        ReplicaRequest::Deliver { .. } if driver.local.store().backlog() > BACKLOG_MAX => {
-            reply(Ok(ReplicaReply::Refused(Refusal::Busy)));
-        }
-        // The hint was read when this node was a replica. The sender reads it again, and chooses another receiver. A busy
-        // node would be sent the same hint for ever.
-        ReplicaRequest::Deliver { key, .. } if !view.may_hold(key.bucket(), key.token()) => {
-            reply(Ok(ReplicaReply::Refused(Refusal::NotReplica)));
-        }
-        ReplicaRequest::Deliver { key, object } => {
-            // A hint of an ended generation would be refused for ever. Without a plan, the store keeps it as a late write.
-            let planned = if driver.local.store().buckets().is_open_for(&key, &object) { planned } else { Epoch::ANY };
-            merge(driver, key, object, None, Durability::Fsync, planned, reply);
-        }
-        ReplicaRequest::Read { key, want: Want::Hinted } => {
-            let counting = driver.clone();
-            let read = move |read: Result<KeyHints, _>| {
-                reply(Ok(counted(&counting, value(read.map(|hints| hints.stored), Want::Hinted))));
-            };
-            driver.local.read_hints(key, read);
-        }
+        ReplicaRequest::Deliver { key, object } => merge_delivered_hint(driver, &view, key, object, planned, reply),
+        ReplicaRequest::Read { key, want: Want::Hinted } => read_hints(driver, key, reply),
         ReplicaRequest::Read { key, want } => read(driver, key, want, planned, reply),
         ReplicaRequest::ReadForCondition { key, want } => {
             let reply = driver.evaluators.on_read(key.token(), from, reply, driver.clock.now());
             read(driver, key, want, planned, reply);
         }
         ReplicaRequest::MayEvaluate { key, ticket } => {
-            let may = driver.evaluators.permits(view.this(), key.token(), (ticket, from), driver.clock.now());
-            reply(Ok(ReplicaReply::MayEvaluate(may)));
+            let is_permitted = driver.evaluators.permits(view.this(), key.token(), (ticket, from), driver.clock.now());
+            reply(Ok(ReplicaReply::MayEvaluate(is_permitted)));
         }
-        ReplicaRequest::List(query) => listed(driver.clone(), *query, planned, reply),
-        ReplicaRequest::Forward(write) => forwarded(driver, &view, from, *write, age, trace, reply),
+        ReplicaRequest::List(query) => list(driver.clone(), *query, planned, reply),
+        ReplicaRequest::Forward(write) => serve_forwarded(driver, &view, from, *write, age, trace, reply),
         ReplicaRequest::Register(message) => {
             register::serve(driver, view, (from, *message), age, planned, trace, reply)
         }
     }
 }
 
-/// A refused read lets the coordinator ask another replica at once.
-fn value(read: Result<Stored, StoreError>, want: Want) -> ReplicaReply {
-    read.map_or(ReplicaReply::Refused(Refusal::Busy), |stored| ReplicaReply::Value(ReplicaValue::of(stored, want)))
+/// Stores a write that another node has kept as a hint for this one.
+fn merge_delivered_hint(driver: &Arc<Driver>, view: &View, key: Key, object: Bytes, planned: Epoch, reply: ReplyTo) {
+    // Client requests come first. The sender keeps the hint, and sends it again.
+    if driver.local.store().backlog() > BACKLOG_MAX {
+        return reply(Ok(ReplicaReply::Refused(Refusal::Busy)));
+    }
+
+    // This node was still a replica when the sender read the hint. After `NotReplica`, the sender reads it again and
+    // chooses another receiver. After `Busy`, it would send the same hint here for ever.
+    if !view.may_hold(key.bucket(), key.token()) {
+        return reply(Ok(ReplicaReply::Refused(Refusal::NotReplica)));
+    }
+
+    // A hint from a generation that has ended would be refused for ever. With `Epoch::ANY`, the store keeps it as a
+    // late write instead.
+    let is_generation_open = driver.local.store().buckets().is_open_for(&key, &object);
+    let planned = if is_generation_open { planned } else { Epoch::ANY };
+
+    merge(driver, key, object, None, Durability::Fsync, planned, reply);
+}
+
+/// The reply to a read. A failed read is refused, which lets the coordinator ask another replica at once.
+fn reply_to_read(read: Result<Stored, StoreError>, want: Want) -> ReplicaReply {
+    match read {
+        Ok(stored) => ReplicaReply::Value(ReplicaValue::of(stored, want)),
+        Err(_) => ReplicaReply::Refused(Refusal::Busy),
+    }
 }
 
 fn read(driver: &Arc<Driver>, key: Key, want: Want, planned: Epoch, reply: ReplyTo) {
@@ -160,16 +183,23 @@ fn read(driver: &Arc<Driver>, key: Key, want: Want, planned: Epoch, reply: Reply
         return read_digest(driver, key, planned, reply);
     }
 
-    // Siblings that would be refused are not even loaded.
-    let expected = driver.local.store().sibling_sizes().get(&key).filter(|_| want == Want::Object);
-    if expected.is_some_and(|bytes| reserve_reply(driver, bytes).is_none()) {
+    // If the key is known to have large siblings and there is no memory for them, they are not even loaded.
+    if let Some(siblings_bytes) = driver.local.store().sibling_sizes().get(&key)
+        && want == Want::Object
+        && reserve_reply(driver, siblings_bytes).is_none()
+    {
         return reply(Ok(ReplicaReply::Refused(Refusal::Busy)));
     }
 
-    let (local, driver) = (driver.local.clone(), driver.clone());
+    let local = driver.local.clone();
+    let driver = driver.clone();
+
     local.read(key.clone(), planned, move |read| {
-        let moved = driver.moved_replicas(&read, &key, planned);
-        reply(Ok(moved.map_or_else(|| counted(&driver, value(read, want)), ReplicaReply::Moved)));
+        if let Some(replicas) = driver.moved_replicas(&read, &key, planned) {
+            return reply(Ok(ReplicaReply::Moved(replicas)));
+        }
+
+        reply(Ok(within_budget(&driver, reply_to_read(read, want))));
     });
 }
 
@@ -184,15 +214,28 @@ fn read_digest(driver: &Arc<Driver>, key: Key, planned: Epoch, reply: ReplyTo) {
 
         reply(Ok(match read {
             Ok(Found::InSummary(digest)) => ReplicaReply::Value(ReplicaValue::Digest(digest)),
-            Ok(Found::Row(stored)) => counted(&driver, value(Ok(stored), Want::Digest)),
-            Err(error) => value(Err(error), Want::Digest),
+            Ok(Found::Row(stored)) => within_budget(&driver, reply_to_read(Ok(stored), Want::Digest)),
+            Err(error) => reply_to_read(Err(error), Want::Digest),
         }));
     });
 }
 
-/// Counts large siblings until their reply is encoded, or refuses the read. The coordinator then asks again. The read cannot wait
-/// here, because earlier replies in its batch keep their memory until the whole batch is answered.
-fn counted(driver: &Driver, mut reply: ReplicaReply) -> ReplicaReply {
+/// Reads what this node keeps of a key as hints for other nodes.
+fn read_hints(driver: &Arc<Driver>, key: Key, reply: ReplyTo) {
+    let local = &driver.local;
+    let driver = driver.clone();
+
+    local.read_hints(key, move |read: Result<KeyHints, _>| {
+        let stored = read.map(|hints| hints.stored);
+        reply(Ok(within_budget(&driver, reply_to_read(stored, Want::Hinted))));
+    });
+}
+
+/// Reserves memory for the large siblings in a reply until the reply is encoded. If there is no room, the read is
+/// refused, and the coordinator asks again.
+///
+/// The read cannot wait for memory here, because earlier replies in its batch keep theirs until the batch is complete.
+fn within_budget(driver: &Driver, mut reply: ReplicaReply) -> ReplicaReply {
     if let ReplicaReply::Value(ReplicaValue::Object(envelope) | ReplicaValue::Unknown(Some(envelope))) = &mut reply
         && let Some(bytes) = counted_siblings_bytes(envelope)
     {
@@ -202,10 +245,10 @@ fn counted(driver: &Driver, mut reply: ReplicaReply) -> ReplicaReply {
     reply
 }
 
-/// Memory for a row of this size and for its copy in the reply, if there is room now.
+/// Reserves memory for a row of this size and for its copy in the reply, if there is room now.
 fn reserve_reply(driver: &Driver, bytes: usize) -> Option<Reservation> {
     let memory = driver.replies.reservation(None);
-    memory.resize_at_once(2 * bytes).then_some(memory)
+    if memory.resize_at_once(2 * bytes) { Some(memory) } else { None }
 }
 
 fn merge(
@@ -217,38 +260,45 @@ fn merge(
     planned: Epoch,
     reply: ReplyTo,
 ) {
-    let (local, driver) = (driver.local.clone(), driver.clone());
+    let local = driver.local.clone();
+    let driver = driver.clone();
+
     local.merge(key.clone(), object, base, durability, planned, move |merged| {
         if let Some(replicas) = driver.moved_replicas(&merged, &key, planned) {
             return reply(Ok(ReplicaReply::Moved(replicas)));
         }
-        let (result, concurrent) = match merged {
-            Ok(concurrent) => (Ok(()), concurrent),
-            Err(error) => (Err(error), None),
-        };
-        reply(Ok(ReplicaReply::to_merge(result).with_concurrent(concurrent)));
+
+        reply(Ok(match merged {
+            Ok(concurrent) => ReplicaReply::to_merge(Ok(())).with_concurrent(concurrent),
+            Err(error) => ReplicaReply::to_merge(Err(error)).with_concurrent(None),
+        }));
     });
 }
 
-fn listed(driver: Arc<Driver>, query: ListQuery, planned: Epoch, reply: ReplyTo) {
+/// Reads one page of a listing, or only its digest.
+fn list(driver: Arc<Driver>, query: ListQuery, planned: Epoch, reply: ReplyTo) {
     rondo_host::spawn(async move {
         let store = driver.local.store();
-        let page = if query.want == Want::Digest {
+        let read = if query.want == Want::Digest {
             let digest = driver.pages.digest(store, query.clone(), planned).await;
             digest.map(|digest| ReplicaReply::Value(ReplicaValue::Digest(digest)))
         } else {
             let page = driver.pages.read(store, query.clone(), planned).await;
             page.map(|page| ReplicaReply::Listed(Box::new(page)))
         };
-        let page = page.unwrap_or_else(ReplicaReply::Refused);
 
-        let replicas = driver.view_after_move(&query, planned).map(|view| MovedReplicas::new(&view, Token(0), planned));
-        reply(Ok(replicas.map_or(page, |replicas| ReplicaReply::Moved(Box::new(replicas)))));
+        if let Some(view) = driver.view_after_move(&query, planned) {
+            let replicas = MovedReplicas::new(&view, Token(0), planned);
+            return reply(Ok(ReplicaReply::Moved(Box::new(replicas))));
+        }
+
+        reply(Ok(read.unwrap_or_else(ReplicaReply::Refused)));
     });
 }
 
-/// Leads a forwarded write. If its key has large siblings, it first waits for their memory, because its sender may not know of them.
-fn forwarded(
+/// Coordinates a forwarded write. If its key has large siblings, it first waits for memory for them, because the sender
+/// may not know of them.
+fn serve_forwarded(
     driver: &Arc<Driver>,
     view: &Arc<View>,
     from: NodeId,
@@ -258,14 +308,15 @@ fn forwarded(
     reply: ReplyTo,
 ) {
     let Some(siblings_bytes) = driver.local.store().sibling_sizes().get(&write.key) else {
-        return lead(driver, view, from, write, age, trace, reply);
+        return start_forwarded(driver, view, from, write, age, trace, reply);
     };
 
-    // The refusal must reach the sender before it gives up on this node, or it could not tell that nothing was written.
+    // A refusal must reach the sender before it gives up on this node, or it could not tell that nothing was written.
     let patience = Duration::from_millis(write.start_within_ms.into()).saturating_sub(age) / 2;
     let arrived_at = driver.clock.now();
 
-    let (driver, view) = (driver.clone(), view.clone());
+    let driver = driver.clone();
+    let view = view.clone();
     rondo_host::spawn(async move {
         let memory = driver.forwarded_writes.reservation(None);
         if !memory.resize(Budget::WRITE_COPIES * siblings_bytes, patience).await {
@@ -277,11 +328,12 @@ fn forwarded(
             drop(memory);
             reply(result);
         });
-        lead(&driver, &view, from, write, age, trace, release_and_reply);
+        start_forwarded(&driver, &view, from, write, age, trace, release_and_reply);
     });
 }
 
-fn lead(
+/// Starts a forwarded write, unless it is too old to begin.
+fn start_forwarded(
     driver: &Arc<Driver>,
     view: &Arc<View>,
     from: NodeId,
@@ -290,14 +342,14 @@ fn lead(
     trace: Option<Arc<Trace>>,
     reply: ReplyTo,
 ) {
-    match write.into_request(age, driver.clock.now()) {
-        Err(refusal) => reply(Ok(ReplicaReply::Refused(refusal))),
-        Ok(mut request) => {
-            request.locality.forwarded_by = Some(from);
-            let writing = driver.write(request, view, trace);
-            rondo_host::spawn(async { reply(Ok(ReplicaReply::Forwarded(writing.await.result))) });
-        }
-    }
+    let mut request = match write.into_request(age, driver.clock.now()) {
+        Ok(request) => request,
+        Err(refusal) => return reply(Ok(ReplicaReply::Refused(refusal))),
+    };
+    request.locality.forwarded_by = Some(from);
+
+    let writing = driver.write(request, view, trace);
+    rondo_host::spawn(async { reply(Ok(ReplicaReply::Forwarded(writing.await.result))) });
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
-//! What a request waited for. The log of slow requests shows it.
+//! Records what a request waited for, so that the log of slow requests can say why it was slow.
+//!
+//! The driver notes each message and event of a request as a step. Only if the request turns out to be slow are the
+//! steps put into words, such as "asked n2 1.0 ms, local disk 3.0 ms, n2 did not respond 900.0 ms".
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -15,19 +18,21 @@ const STEPS_MAX: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
+    /// A request was sent to another node.
     Asked(NodeId),
+    /// The other node responded.
     Answered(NodeId),
-    /// The other node did not answer, or the connection broke.
+    /// The other node did not respond, or the connection broke.
     Failed(NodeId),
     /// The write has entered the queue of this node's own disk.
     Queued,
-    /// This node's own disk answered.
+    /// An operation on this node's own disk has ended.
     Disk,
     /// This node has decided on a request as its leader.
     Decided,
     /// The election of a leader has ended.
     Election,
-    /// The request has tried something else, because the answers were late.
+    /// The request has tried something else, because the responses were late.
     Retried,
 }
 
@@ -36,12 +41,12 @@ enum Step {
 pub(crate) struct Steps(SmallVec<(Duration, Step), 6>);
 
 impl Steps {
-    /// Notes that another node is asked.
-    pub(crate) fn ask(&mut self, after: Duration, node: NodeId) {
+    /// Notes that a request is sent to another node.
+    pub(crate) fn note_request(&mut self, after: Duration, node: NodeId) {
         self.push(after, Step::Asked(node));
     }
 
-    /// Notes what has happened.
+    /// Notes an event of a request in an eventual bucket.
     pub(crate) fn note(&mut self, after: Duration, event: &Event) {
         match event {
             Event::Reply { from, result: Ok(_) } => self.push(after, Step::Answered(*from)),
@@ -53,7 +58,7 @@ impl Steps {
         }
     }
 
-    /// Notes what has happened to a request on a linearizable bucket.
+    /// Notes an event of a request in a linearizable bucket.
     pub(crate) fn note_of_register(&mut self, after: Duration, event: &RegisterEvent) {
         let step = match event {
             RegisterEvent::Reply { from, result: Ok(_) } => Step::Answered(*from),
@@ -74,44 +79,57 @@ impl Steps {
 
     /// The steps in words.
     fn describe(&self, topology: &Topology) -> Box<str> {
-        let name = |node: NodeId| topology.member(node).map_or_else(|| node.to_string(), |member| member.name.clone());
         let mut text = String::new();
-        for (at, (after, step)) in self.0.iter().enumerate() {
-            let is_repeated = self.0[..at].iter().any(|(_, earlier)| earlier == step);
-            let step = match step {
-                Step::Asked(node) if is_repeated => format!("asked {} again", name(*node)),
-                Step::Asked(node) => format!("asked {}", name(*node)),
-                Step::Answered(node) => format!("{} responded", name(*node)),
-                Step::Failed(node) => format!("{} did not respond", name(*node)),
+        for (index, (after, step)) in self.0.iter().enumerate() {
+            let is_repeated = self.0[..index].iter().any(|(_, earlier)| earlier == step);
+            let step = match *step {
+                Step::Asked(node) if is_repeated => format!("asked {} again", name_of(node, topology)),
+                Step::Asked(node) => format!("asked {}", name_of(node, topology)),
+                Step::Answered(node) => format!("{} responded", name_of(node, topology)),
+                Step::Failed(node) => format!("{} did not respond", name_of(node, topology)),
                 Step::Queued => "queued for local disk".into(),
                 Step::Disk => "local disk".into(),
                 Step::Decided => "decided".into(),
                 Step::Election => "election".into(),
                 Step::Retried => "stopped waiting".into(),
             };
+
             let separator = if text.is_empty() { "" } else { ", " };
-            let written = write!(text, "{separator}{step} {:.1} ms", after.as_secs_f64() * 1e3);
-            written.expect("writing to a text cannot fail");
+            let after_ms = after.as_secs_f64() * 1e3;
+            write!(text, "{separator}{step} {:.1} ms", after_ms).expect("writing to a text cannot fail");
         }
+
         text.into()
     }
 }
 
+/// The name of a member, or the ID of a node that is not a member.
+fn name_of(node: NodeId, topology: &Topology) -> String {
+    match topology.member(node) {
+        Some(member) => member.name.clone(),
+        None => node.to_string(),
+    }
+}
+
 impl Driver {
-    /// What a request waited for, if it was slow.
+    /// Describes what a request waited for, if it was slow.
     pub(crate) fn slow_steps(&self, steps: &Steps, took: Duration) -> Option<Box<str>> {
         let is_slow = self.slow.is_some_and(|limit| took >= limit);
-        let view = is_slow.then(|| (self.newest_view)()).flatten()?;
+        if !is_slow {
+            return None;
+        }
+
+        let view = (self.newest_view)()?;
         Some(steps.describe(view.topology()))
     }
 }
 
-/// The end of a request.
+/// The result of a request, with the details for the log of slow requests.
 #[derive(Debug)]
 pub struct Answered<T> {
-    /// The answer, or why there is none.
+    /// The response, or why there is none.
     pub result: Result<T, Failure>,
-    /// What it waited for, if it was slow.
+    /// What the request waited for, if it was slow.
     pub steps: Option<Box<str>>,
 }
 
@@ -140,11 +158,11 @@ mod tests {
         let (partitions, n) = (PartitionCount::new(8).unwrap(), ReplicationFactor::new(1).unwrap());
         let topology = Topology::bootstrap((1..=3).map(member).collect(), partitions, n).unwrap();
         let (ms, mut steps) = (Duration::from_millis, Steps::default());
-        steps.ask(ms(1), NodeId(2));
+        steps.note_request(ms(1), NodeId(2));
         steps.note(ms(3), &Event::Durable(Ok(())));
         steps.note(ms(400), &Event::Wake);
         steps.note(ms(900), &Event::Reply { from: NodeId(2), result: Err(ReplicaError::TimedOut) });
-        steps.ask(ms(901), NodeId(2));
+        steps.note_request(ms(901), NodeId(2));
         let text = "asked n2 1.0 ms, local disk 3.0 ms, stopped waiting 400.0 ms, n2 did not respond 900.0 ms, \
                     asked n2 again 901.0 ms";
         assert_eq!(&*steps.describe(&topology), text);

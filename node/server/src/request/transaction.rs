@@ -1,4 +1,15 @@
-//! Runs the transactions that this node coordinates ([`Transaction`]).
+//! Coordinates transactions, by carrying out the steps of the [`Transaction`] state machine.
+//!
+//! A transaction locks each key that it changes by writing an *intent* into the key's register. One of these intents,
+//! the *primary*, records whether the transaction commits. The state machine works in steps. Each step is a list of
+//! *calls*, which are requests on single registers, and the machine gets all their replies at once.
+//!
+//! On this node, a transaction passes through three stages:
+//!
+//! 1. It waits for its turn, behind this node's other transactions on the same keys (`transaction/queues.rs`).
+//! 2. It reserves memory for the rows that it touches (`transaction/sizes.rs`).
+//! 3. It runs its steps in a task of its own. `transaction/resolving.rs` deals with the intents of other transactions.
+//!    The client gets its response once the outcome is certain, and the task goes on to remove the intents.
 
 mod queues;
 mod resolving;
@@ -30,7 +41,7 @@ use sizes::Sizes;
 
 pub(crate) use resolving::{Caller, Errand};
 
-/// The time for each step that removes intents after the client has its answer.
+/// The time for each step that removes intents after the client has its response.
 const TIDYING_MAX: Duration = Duration::from_secs(5);
 
 /// What the transactions of all workers share.
@@ -59,7 +70,7 @@ pub struct TransactionStatus {
     pub aborts: u64,
     /// Intents that a request or the sweeper has resolved in the place of their coordinator.
     pub resolved: u64,
-    /// Transactions that this node coordinates now. One goes on after its answer until it has removed its intents.
+    /// Transactions that this node coordinates now. One goes on after its response until it has removed its intents.
     pub running: u64,
     /// Rows with an intent on this disk, at the last sweep.
     pub intents: u64,
@@ -98,8 +109,8 @@ pub struct ReadyTransaction {
     trace: Option<Arc<Trace>>,
 }
 
-/// A transaction that has its memory.
-struct Job {
+/// A transaction that has its turn and its memory.
+struct AdmittedTransaction {
     request: TransactionRequest,
     cluster_version: ClusterVersion,
     trace: Option<Arc<Trace>>,
@@ -112,11 +123,13 @@ fn over_budget() -> TransactionFailure {
     TransactionFailure::not_applied(None, Cause::OverBudget)
 }
 
+/// The size of the values that a read has returned.
 fn value_bytes(reply: &Reply) -> usize {
     if let Ok(RegisterAnswer::Read(read)) = reply { read.object.values_bytes() } else { 0 }
 }
 
 impl Driver {
+    /// Waits until the transaction is first in this node's queues for all keys that it locks.
     #[expect(clippy::result_large_err, reason = "it is returned once for each transaction")]
     pub(crate) async fn queue_transaction(
         &self,
@@ -125,15 +138,20 @@ impl Driver {
         trace: Option<Arc<Trace>>,
     ) -> Result<ReadyTransaction, TransactionFailure> {
         request.attempt.asked_us = self.local.store().clock().fastest_us();
+
         let keys = request.locked_keys(cluster_version);
+        let deadline = self.clock.instant(request.deadline);
         let on_wait = || self.transactions.count(|status| status.waits += 1);
-        let queued = span(trace.as_deref(), "wait for a turn");
-        let turns = self.transactions.queues.wait_in_time(keys, self.clock.instant(request.deadline), on_wait).await;
-        drop(queued);
+
+        let queue_span = span(trace.as_deref(), "wait for a turn");
+        let turns = self.transactions.queues.wait_in_time(keys, deadline, on_wait).await;
+        drop(queue_span);
+
         let turns = turns.ok_or(TransactionFailure::not_applied(None, Cause::Contended))?;
         Ok(ReadyTransaction { request, cluster_version, turns, trace })
     }
 
+    /// Runs a transaction that has its turn, and returns the response for its client.
     #[expect(clippy::result_large_err, reason = "it is returned once for each transaction")]
     pub(crate) async fn transaction(
         self: &Arc<Self>,
@@ -142,126 +160,162 @@ impl Driver {
     ) -> TransactionResult {
         let ReadyTransaction { request, cluster_version, turns, trace } = ready;
         let sizes = vital(self.reserve(&request, &memory)).await.ok_or_else(over_budget)?;
+
+        // The transaction runs in a task of its own, so that a client that disconnects leaves no intents.
         let (client, answered) = oneshot::channel();
         self.transactions.count(|status| status.running += 1);
-        // In a task of its own, so that a client that disconnects leaves no intents.
-        let job = Job { request, cluster_version, trace, sizes, memory, client };
-        rondo_host::spawn(self.clone().coordinate_in_turn(job, turns));
-        let cause = Cause::Key(Failure::TimedOut { required: 0, acked: 0, n: 0, outcome: Outcome::Unknown });
-        answered.await.unwrap_or(Err(TransactionFailure { line: None, cause, outcome: Outcome::Unknown }))
+        let admitted = AdmittedTransaction { request, cluster_version, trace, sizes, memory, client };
+        rondo_host::spawn(self.clone().coordinate_in_turn(admitted, turns));
+
+        answered.await.unwrap_or_else(|_| {
+            // The task has ended without a response, so the transaction may or may not have committed.
+            let cause = Cause::Key(Failure::TimedOut { required: 0, acked: 0, n: 0, outcome: Outcome::Unknown });
+            Err(TransactionFailure { line: None, cause, outcome: Outcome::Unknown })
+        })
     }
 
-    async fn coordinate_in_turn(self: Arc<Self>, job: Job, turns: Turns) {
-        // A transaction that is stuck on one key must not hold up those that only share another one. They may abort it by then.
-        let patience = self.patience() + job.sizes.time_to_write();
+    /// Runs a transaction to its end, but lets it keep its turn only for a limited time.
+    async fn coordinate_in_turn(self: Arc<Self>, admitted: AdmittedTransaction, turns: Turns) {
+        // A transaction that is stuck on one key must not hold up those that only share another key with it. After this
+        // time, they may abort it.
+        let patience = self.patience() + admitted.sizes.time_to_write();
+
         let turns = Mutex::new(turns);
-        let mut work = Box::pin(vital(self.coordinate(job, &turns)));
+        let mut work = Box::pin(vital(self.coordinate(admitted, &turns)));
         let is_done = tokio::time::timeout(patience, &mut work).await.is_ok();
+
         turns.lock().keep_only(None);
         if !is_done {
             work.await;
         }
+
         self.transactions.count(|status| status.running -= 1);
     }
 
-    async fn coordinate(self: &Arc<Self>, job: Job, turns: &Mutex<Turns>) {
-        let Job { request, cluster_version, trace, mut sizes, memory, client } = job;
+    /// Runs the steps of a transaction, and sends the response to its client as soon as there is one.
+    async fn coordinate(self: &Arc<Self>, admitted: AdmittedTransaction, turns: &Mutex<Turns>) {
+        let AdmittedTransaction { request, cluster_version, trace, mut sizes, memory, client } = admitted;
         let only_reads = request.lines.iter().all(Line::reads);
-        let (mut errand, mut client) = (
-            Errand { began: self.clock.now(), deadline: request.deadline, trace, caller: Caller::Client },
-            Some(client),
-        );
-        let knows_time = !self.local.store().clock().is_unknown();
-        let terms = Terms {
-            cluster_version,
-            checks_at_once: sizes.rows_at_once(),
-            validations_max: VALIDATIONS_MAX,
-            knows_time,
-        };
-        let (mut transaction, mut turn) = Transaction::start(request, terms, rondo_host::random(), self.moment());
+        let mut errand = Errand { began: self.clock.now(), deadline: request.deadline, trace, caller: Caller::Client };
+
+        // This is `None` once the client has its response.
+        let mut client = Some(client);
         let mut has_timed_out = false;
+
+        let terms = self.terms(cluster_version, &sizes);
+        let (mut transaction, mut step) = Transaction::start(request, terms, rondo_host::random(), self.moment());
         loop {
-            if let Some(answer) = turn.answer.take() {
+            if let Some(answer) = step.answer.take() {
                 self.transactions.count(|status| status.restarts += u64::from(transaction.restarts()));
-                // The client may have disconnected.
-                drop(client.take().expect("invariant: a client gets one answer").send(answer));
+
+                // Sending fails if the client has disconnected.
+                let client = client.take().expect("invariant: a client gets one answer");
+                drop(client.send(answer));
             }
-            if turn.calls.is_empty() {
+            if step.calls.is_empty() {
                 break;
             }
+
             // Sizes are unknown only in the first round of reads, so a transaction that waits here has no intents.
-            if only_reads
-                && !sizes.are_known()
-                && !self.resize_in_time(&memory, sizes.bytes_to_read(memory.budget()), errand.deadline).await
-            {
-                drop(client.expect("invariant: the first round precedes the answer").send(Err(over_budget())));
+            if only_reads && !sizes.are_known() {
+                let bytes = sizes.bytes_to_read(memory.budget());
+                if !self.resize_in_time(&memory, bytes, errand.deadline).await {
+                    let client = client.expect("invariant: the first round precedes the answer");
+                    drop(client.send(Err(over_budget())));
+                    return;
+                }
+            }
+
+            if is_abandoned_by_mutant() {
                 return;
             }
-            if mutant("abandons transactions") && rondo_host::random() >> 61 == 0 {
-                return;
+            if !step.pause.is_zero() {
+                sleep(step.pause).await;
             }
-            if !turn.pause.is_zero() {
-                sleep(turn.pause).await;
-            }
+
+            // After the response, the client's deadline no longer applies.
             if client.is_none() {
                 errand.deadline = self.clock.now() + TIDYING_MAX + sizes.time_to_write();
             }
-            // The primary keeps its turn until it is released. Otherwise this node's transactions could hold a busy key without
-            // any gap, and other requests would starve.
+
+            // The primary's key keeps its turn until its intent is removed. Otherwise this node's transactions could
+            // hold a busy key without any pause, and other requests would starve.
             if let Some(primary) = transaction.last_key() {
                 turns.lock().keep_only(Some(primary));
             }
+
             tracing::trace!(target: "rondo::transaction", "{}", transaction.step());
             let _span = span(errand.trace.as_deref(), transaction.step());
-            let replies = match turn.calls[0].operation {
-                Operation::Read if only_reads => self.read_and_measure(turn.calls, &mut sizes, &memory, &errand).await,
-                _ => self.call_in_chunks(turn.calls, &sizes, &errand).await,
+            let replies = match step.calls[0].operation {
+                Operation::Read if only_reads => self.read_and_measure(step.calls, &mut sizes, &memory, &errand).await,
+                _ => self.call_in_chunks(step.calls, &sizes, &errand).await,
             };
             has_timed_out |= replies.iter().any(|reply| matches!(reply, Err(Failure::TimedOut { .. })));
+
             let moment = self.moment();
-            if client.as_ref().is_some_and(oneshot::Sender::is_closed) {
+            let has_disconnected = client.as_ref().is_some_and(oneshot::Sender::is_closed);
+            if has_disconnected {
                 transaction.abandon(moment.now);
             }
+
+            // If the machine has much JSON to parse, `aside` runs it on another thread.
             let json_bytes = if transaction.parses_values() { replies.iter().map(value_bytes).sum() } else { 0 };
-            (turn, transaction) =
+            (step, transaction) =
                 aside(json_bytes, move || (transaction.on_replies(replies, moment), transaction)).await;
         }
-        if has_timed_out && !mutant("leaves intents at the deadline") {
-            for chunk in sizes.chunks(transaction.look_at_keys(), |read| &read.key) {
-                for reads in chunk.chunks(READS_AT_ONCE) {
-                    errand.deadline = self.clock.now() + TIDYING_MAX;
-                    join_all(reads.iter().map(|read| self.tidy(read.clone(), &transaction, &errand))).await;
-                }
-            }
+
+        if mutant("leaves intents at the deadline") {
+            return;
+        }
+        if has_timed_out {
+            self.remove_leftover_intents(&transaction, &sizes, &mut errand).await;
         }
     }
 
+    /// The conditions under which a transaction runs on this node.
+    fn terms(&self, cluster_version: ClusterVersion, sizes: &Sizes) -> Terms {
+        Terms {
+            cluster_version,
+            checks_at_once: sizes.rows_at_once(),
+            validations_max: VALIDATIONS_MAX,
+            knows_time: !self.local.store().clock().is_unknown(),
+        }
+    }
+
+    /// Makes the calls of one step. If the rows are large, it makes only a few at a time.
     async fn call_in_chunks(self: &Arc<Self>, calls: Vec<Call>, sizes: &Sizes, errand: &Errand) -> Vec<Reply> {
-        let mut replies = Vec::new();
         let chunks = sizes.chunks(calls, |call| &call.key);
         if chunks.len() > 1 {
             reached("steps in chunks");
         }
+
+        let mut replies = Vec::new();
         for chunk in chunks {
-            // After the deadline, no call waits for its reply. All remaining rows would be sent at once.
-            if !replies.is_empty() && self.clock.now() >= errand.deadline {
+            // After the deadline no call waits for its reply, so all remaining rows would be sent at once.
+            let is_first_chunk = replies.is_empty();
+            if !is_first_chunk && self.clock.now() >= errand.deadline {
                 replies.extend(chunk.iter().map(|call| Err(self.not_sent(call))));
-            } else {
-                replies.extend(join_all(chunk.into_iter().map(|call| self.call_resolving(call, errand))).await);
+                continue;
             }
+
+            let calls = chunk.into_iter().map(|call| self.call_resolving(call, errand));
+            replies.extend(join_all(calls).await);
         }
         replies
     }
 
+    /// The present time, by the monotonic clock and by the wall clock.
     fn moment(&self) -> Moment {
         Moment { now: self.clock.now(), wall_us: self.local.store().clock().now_us() }
     }
 
+    /// The failure of a call that was not made because the deadline had passed.
     fn not_sent(&self, call: &Call) -> Failure {
         let n = self.buckets.get(call.key.bucket()).n.get();
         Failure::TimedOut { required: n / 2 + 1, acked: 0, n, outcome: Outcome::NotApplied }
     }
 
+    /// Makes the reads of a read-only transaction, and adjusts its memory to the sizes that they find.
     async fn read_and_measure(
         self: &Arc<Self>,
         reads: Vec<Call>,
@@ -270,18 +324,45 @@ impl Driver {
         errand: &Errand,
     ) -> Vec<Reply> {
         let replies = join_all(reads.iter().map(|read| self.call_resolving(read.clone(), errand))).await;
-        reads.into_iter().zip(&replies).for_each(|(read, reply)| sizes.note(read.key, reply));
+
+        for (read, reply) in reads.into_iter().zip(&replies) {
+            sizes.note(read.key, reply);
+        }
         memory.set(sizes.known_bytes());
+
         replies
     }
 
-    /// Resolves the intent that a transaction has left on one key, as any other request could. A deadline often passes in the
-    /// middle of a step. Others would wait for a coordinator that has given up, and then miss their own deadlines.
-    async fn tidy(self: &Arc<Self>, read: Call, transaction: &Transaction, errand: &Errand) {
+    /// Resolves the intents that a transaction may have left because a call timed out.
+    ///
+    /// A deadline often passes in the middle of a step. Without this, other requests would wait for a coordinator that
+    /// has given up, and then miss their own deadlines.
+    async fn remove_leftover_intents(self: &Arc<Self>, transaction: &Transaction, sizes: &Sizes, errand: &mut Errand) {
+        for chunk in sizes.chunks(transaction.look_at_keys(), |read| &read.key) {
+            for reads in chunk.chunks(READS_AT_ONCE) {
+                errand.deadline = self.clock.now() + TIDYING_MAX;
+                join_all(reads.iter().map(|read| self.remove_leftover_intent(read.clone(), transaction, errand))).await;
+            }
+        }
+    }
+
+    /// Reads one key. If the transaction has left an intent there, resolves it as any other request could.
+    async fn remove_leftover_intent(self: &Arc<Self>, read: Call, transaction: &Transaction, errand: &Errand) {
         let key = read.key.clone();
         let Ok(RegisterAnswer::Read(read)) = self.call(read, errand).await else { return };
-        if let Some(intent) = read.object.intent().filter(|intent| transaction.has_laid(intent)) {
+
+        if let Some(intent) = read.object.intent()
+            && transaction.has_laid(intent)
+        {
             self.resolve(&key, &intent.lock, Manner::Aborting, errand).await;
         }
     }
+}
+
+/// In the simulator, a mutant makes the coordinator give up before one step in eight.
+fn is_abandoned_by_mutant() -> bool {
+    if !mutant("abandons transactions") {
+        return false;
+    }
+    rondo_host::random() >> 61 == 0
 }

@@ -1,4 +1,14 @@
-//! Jobs for the disk threads, and the right to answer them. A job that is refused in time writes nothing.
+//! The kinds of job that the disk threads run.
+//!
+//! A job that takes too long is refused by a watchdog task, while its thread may still be waiting for the disk. The
+//! caller is then told that nothing was written, so the following must not happen:
+//!
+//! 1. A disk thread begins a write, and waits while the current object is read.
+//! 2. The watchdog refuses the job.
+//! 3. The read ends, and the thread writes after all.
+//!
+//! Each job therefore keeps its callback in a [`OnceReply`]. The thread *claims* it just before it writes. If the
+//! refusal came first, the claim fails and nothing is written. If the claim came first, the job cannot be refused.
 
 use std::sync::Arc;
 
@@ -28,10 +38,10 @@ pub(crate) trait Job: Send + Sync + 'static {
         true
     }
 
-    /// Carries out the job and answers it, unless it has been refused.
+    /// Carries out the job and replies with its result, unless it has been refused.
     fn run(self: Arc<Self>, store: &Store);
 
-    /// Answers with a refusal, unless the job is done or its write has begun. Returns whether it did.
+    /// Replies with a refusal, unless the job is done or its write has begun. Returns whether it did.
     fn refuse(&self, why: StoreError) -> bool;
 }
 
@@ -39,9 +49,11 @@ pub(crate) trait Job: Send + Sync + 'static {
 struct OnceReply<R>(Mutex<ReplyState<R>>);
 
 enum ReplyState<R> {
+    /// The job can still be refused.
     Open(R),
     /// The write has begun, so the job can no longer be refused.
     Claimed(R),
+    /// The result or a refusal has been sent.
     Taken,
 }
 
@@ -50,13 +62,22 @@ impl<R> OnceReply<R> {
         Self(Mutex::new(ReplyState::Open(reply)))
     }
 
-    /// Takes the reply in order to refuse the job. `None` once the write has begun.
-    fn open(&self) -> Option<R> {
-        let mut right = self.0.lock();
-        match std::mem::replace(&mut *right, ReplyState::Taken) {
+    /// Sends a refusal, unless the write has begun or the reply has been sent. Returns whether it did.
+    fn refuse<T>(&self, why: StoreError) -> bool
+    where
+        R: FnOnce(Result<T, StoreError>),
+    {
+        let Some(reply) = self.take_if_unclaimed() else { return false };
+        reply(Err(why));
+        true
+    }
+
+    fn take_if_unclaimed(&self) -> Option<R> {
+        let mut state = self.0.lock();
+        match std::mem::replace(&mut *state, ReplyState::Taken) {
             ReplyState::Open(reply) => Some(reply),
             other => {
-                *right = other;
+                *state = other;
                 None
             }
         }
@@ -64,15 +85,17 @@ impl<R> OnceReply<R> {
 
     /// Claims the right to write. Returns `false` if the job was refused.
     fn claim(&self) -> bool {
-        let mut right = self.0.lock();
-        *right = match std::mem::replace(&mut *right, ReplyState::Taken) {
-            ReplyState::Open(reply) | ReplyState::Claimed(reply) => ReplyState::Claimed(reply),
-            ReplyState::Taken => ReplyState::Taken,
-        };
-        matches!(*right, ReplyState::Claimed(_))
+        let mut state = self.0.lock();
+        match std::mem::replace(&mut *state, ReplyState::Taken) {
+            ReplyState::Open(reply) | ReplyState::Claimed(reply) => {
+                *state = ReplyState::Claimed(reply);
+                true
+            }
+            ReplyState::Taken => false,
+        }
     }
 
-    /// Takes the reply for the result.
+    /// Takes the reply in order to send the result. Returns `None` if the job was refused.
     fn take(&self) -> Option<R> {
         match std::mem::replace(&mut *self.0.lock(), ReplyState::Taken) {
             ReplyState::Open(reply) | ReplyState::Claimed(reply) => Some(reply),
@@ -95,6 +118,7 @@ pub(crate) struct ReadJob<F, R = Stored> {
     key: Key,
     planned: Epoch,
     read: fn(&Store, &Key, Epoch) -> Result<R, StoreError>,
+    /// Whether `read` loads the values of this node's own row.
     loads_values: bool,
     reply: OnceReply<F>,
 }
@@ -133,7 +157,7 @@ impl<R: 'static, F: FnOnce(Result<R, StoreError>) + Send + 'static> Job for Read
     }
 
     fn loaded_key(&self) -> Option<&Key> {
-        self.loads_values.then_some(&self.key)
+        if self.loads_values { Some(&self.key) } else { None }
     }
 
     fn writes(&self) -> bool {
@@ -148,11 +172,12 @@ impl<R: 'static, F: FnOnce(Result<R, StoreError>) + Send + 'static> Job for Read
     }
 
     fn refuse(&self, why: StoreError) -> bool {
-        self.reply.open().map(|reply| reply(Err(why))).is_some()
+        self.reply.refuse(why)
     }
 }
 
-/// A job that calls the store. The call must ask whether its result is still wanted before it writes.
+/// A job that calls a function on the store. The function's last argument claims the right to write. It must be called
+/// before any write, and returns `false` if the job has been refused.
 pub(crate) struct CallJob<C, F> {
     key: Option<Key>,
     call: C,
@@ -189,11 +214,11 @@ where
     }
 
     fn refuse(&self, why: StoreError) -> bool {
-        self.reply.open().map(|reply| reply(Err(why))).is_some()
+        self.reply.refuse(why)
     }
 }
 
-/// A job that merges an envelope.
+/// A job that merges an envelope into this node's row, or into a hint.
 pub(crate) struct MergeJob<F> {
     key: Key,
     object: Bytes,
@@ -219,11 +244,10 @@ impl<F: FnOnce(Result<ConcurrentDots, StoreError>) + Send + 'static> MergeJob<F>
 
     /// Keeps the envelope as a hint for another node.
     pub(crate) fn hint(target: NodeId, key: Key, object: Bytes, durability: Durability, reply: F) -> Self {
-        let (stored_for, planned) = (StoredFor::Hint(target), Epoch::ANY);
-        Self { key, object, base: None, durability, stored_for, planned, reply: OnceReply::new(reply) }
+        Self { stored_for: StoredFor::Hint(target), ..Self::new(key, object, None, durability, Epoch::ANY, reply) }
     }
 
-    fn answer(&self, result: Result<ConcurrentDots, StoreError>) {
+    fn send_reply(&self, result: Result<ConcurrentDots, StoreError>) {
         if let Some(reply) = self.reply.take() {
             reply(result);
         }
@@ -236,36 +260,45 @@ impl<F: FnOnce(Result<ConcurrentDots, StoreError>) + Send + 'static> Job for Mer
     }
 
     fn loaded_key(&self) -> Option<&Key> {
-        (self.stored_for == StoredFor::ThisNode).then_some(&self.key)
+        match self.stored_for {
+            StoredFor::ThisNode => Some(&self.key),
+            StoredFor::Hint(_) => None,
+        }
     }
 
     fn run(self: Arc<Self>, store: &Store) {
+        // The store calls this just before it writes, and calls the returned callback when the write has ended.
         let claim = |concurrent| -> Option<WriteCallback> {
-            let later = self.clone();
-            self.reply.claim().then(|| -> WriteCallback {
-                Box::new(move |result: Result<(), EngineError>| {
-                    later.answer(result.map(|()| concurrent).map_err(StoreError::from));
-                })
-            })
+            if !self.reply.claim() {
+                return None;
+            }
+
+            let job = self.clone();
+            Some(Box::new(move |result: Result<(), EngineError>| {
+                job.send_reply(result.map(|()| concurrent).map_err(StoreError::from));
+            }))
         };
+
         let Self { key, object, base, durability, .. } = &*self;
-        let merged = match self.stored_for {
+        let queued = match self.stored_for {
             StoredFor::ThisNode => {
                 store.merge_built_on(key, object, *base, *durability, self.planned, IoMode::Blocking, claim).map(|_| ())
             }
             StoredFor::Hint(target) => store.hints().keep(target, key, object, *durability, || claim(None)),
         };
-        if let Err(error) = merged {
-            self.answer(Err(error));
+
+        if let Err(error) = queued {
+            self.send_reply(Err(error));
         }
     }
 
     fn refuse(&self, why: StoreError) -> bool {
-        self.reply.open().map(|reply| reply(Err(why))).is_some()
+        self.reply.refuse(why)
     }
 }
 
-/// A job that carries out a client's write.
+/// A job that carries out a client's write. It replies twice: first with the updated object, as soon as the write is
+/// queued, and then when the write is durable.
 pub(crate) struct UpdateJob<F, D> {
     key: Key,
     change: Change,
@@ -279,7 +312,7 @@ pub(crate) struct UpdateJob<F, D> {
     durable: Mutex<DurableReply<D>>,
 }
 
-/// State of the second reply. It never precedes the first, even if the engine's writer is quicker.
+/// The state of an [`UpdateJob`]'s second reply. It never precedes the first, even if the engine's writer is quicker.
 enum DurableReply<D> {
     /// The first reply has not been sent.
     Held(D),
@@ -287,6 +320,7 @@ enum DurableReply<D> {
     Early(D, Result<(), EngineError>),
     /// The first reply has been sent.
     Free(D),
+    /// The second reply has been sent.
     Taken,
 }
 
@@ -297,10 +331,16 @@ where
 {
     /// `reply` is called once, and after an `Ok` also `durable`. The result is also kept as a hint for `hint_for`.
     pub(crate) fn new(key: Key, change: Change, hint_for: SmallVec<NodeId, 1>, reply: F, durable: D) -> Self {
-        let durable = Mutex::new(DurableReply::Held(durable));
-        let may_begin = Box::new(|| true);
-        let (hints_only, planned) = (false, Epoch::ANY);
-        Self { key, change, hint_for, hints_only, planned, may_begin, reply: OnceReply::new(reply), durable }
+        Self {
+            key,
+            change,
+            hint_for,
+            hints_only: false,
+            planned: Epoch::ANY,
+            may_begin: Box::new(|| true),
+            reply: OnceReply::new(reply),
+            durable: Mutex::new(DurableReply::Held(durable)),
+        }
     }
 
     /// Writes nothing if the fence of the key's partition refuses this epoch.
@@ -318,7 +358,8 @@ where
         Self { hints_only: true, ..Self::new(key, change, hint_for, reply, durable) }
     }
 
-    fn done(&self, result: Result<(), EngineError>) {
+    /// Sends the second reply, or keeps the result until the first reply has been sent.
+    fn on_write_ended(&self, result: Result<(), EngineError>) {
         let mut durable = self.durable.lock();
         match std::mem::replace(&mut *durable, DurableReply::Taken) {
             DurableReply::Held(reply) => *durable = DurableReply::Early(reply, result),
@@ -330,7 +371,8 @@ where
         }
     }
 
-    fn answered(&self) {
+    /// Allows the second reply, and sends it if the write has already ended.
+    fn on_first_reply_sent(&self) {
         let mut durable = self.durable.lock();
         match std::mem::replace(&mut *durable, DurableReply::Taken) {
             DurableReply::Held(reply) => *durable = DurableReply::Free(reply),
@@ -353,26 +395,33 @@ where
     }
 
     fn loaded_key(&self) -> Option<&Key> {
-        (!self.hints_only).then_some(&self.key)
+        if self.hints_only { None } else { Some(&self.key) }
     }
 
     fn run(self: Arc<Self>, store: &Store) {
+        // The store calls this just before it writes, and calls the returned callback when the write has ended.
         let claim = || -> Option<WriteCallback> {
-            let later = self.clone();
-            let begins = (self.may_begin)() && self.reply.claim();
-            begins.then(|| -> WriteCallback { Box::new(move |result| later.done(result)) })
+            if !(self.may_begin)() || !self.reply.claim() {
+                return None;
+            }
+
+            let job = self.clone();
+            Some(Box::new(move |result| job.on_write_ended(result)))
         };
-        let updated = match self.hints_only {
-            false => store.update(&self.key, &self.change, &self.hint_for, self.planned, IoMode::Blocking, claim),
-            true => store.hints().update(&self.key, &self.change, &self.hint_for, self.planned, claim),
+
+        let updated = if self.hints_only {
+            store.hints().update(&self.key, &self.change, &self.hint_for, self.planned, claim)
+        } else {
+            store.update(&self.key, &self.change, &self.hint_for, self.planned, IoMode::Blocking, claim)
         };
+
         if let Some(reply) = self.reply.take() {
             reply(updated);
-            self.answered();
+            self.on_first_reply_sent();
         }
     }
 
     fn refuse(&self, why: StoreError) -> bool {
-        self.reply.open().map(|reply| reply(Err(why))).is_some()
+        self.reply.refuse(why)
     }
 }

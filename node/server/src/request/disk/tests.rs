@@ -77,18 +77,19 @@ impl Bench {
     fn new(threads: usize, patience: Duration) -> Self {
         let (engine, partitions) = (Arc::new(Gated::default()), PartitionCount::new(8).unwrap());
         let store = Arc::new(Store::over(hooked(engine.clone()), Arc::new(SystemClock), ActorId(1), partitions));
-        let disk =
-            Disk::with("disk", threads, patience, store.clone(), Clock::start(), Handle::current()).unwrap().into();
+        let disk = Disk::with_pool("disk", threads, patience, store.clone(), Clock::start(), Handle::current())
+            .unwrap()
+            .into();
         Self { engine, store, disk, answers: channel() }
     }
 
     /// Closes the gate, and waits until it blocks every thread.
     fn hang(&self) {
         *self.engine.shut.lock() = true;
-        for number in 0..self.disk.shared.running.len() {
+        for number in 0..self.disk.pool.running.len() {
             self.read(number);
         }
-        until(|| self.disk.shared.queue.lock().waiting.is_empty());
+        until(|| self.disk.pool.queue.lock().waiting.is_empty());
     }
 
     fn read(&self, number: usize) {
@@ -117,7 +118,7 @@ impl Bench {
     /// Returns `count` answers. There must be no others.
     fn all(self, count: usize) -> Vec<JobAnswer> {
         let answers: Vec<_> = (0..count).map(|_| self.next()).collect();
-        until(|| self.disk.shared.is_idle());
+        until(|| self.disk.pool.is_idle());
         drop(self.disk);
         assert_eq!(self.answers.1.try_iter().next(), None, "a job was answered twice");
         answers
@@ -175,7 +176,7 @@ async fn every_job_is_answered_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn single_jobs_keep_to_one_thread_and_a_burst_wakes_all() {
     let bench = Bench::new(8, AGES);
-    let sleeping = || bench.disk.shared.queue.lock().sleeping.clone();
+    let sleeping = || bench.disk.pool.queue.lock().sleeping.clone();
     bench.hang();
     bench.engine.open();
     until(|| sleeping().len() == 8);
@@ -210,7 +211,7 @@ async fn all_threads_work_on_small_rows_but_only_a_few_on_large_ones() {
             bench.disk.submit(CallJob::new(call, drop).on(key()));
         }
 
-        until(|| bench.disk.shared.queue.lock().waiting.is_empty());
+        until(|| bench.disk.pool.queue.lock().waiting.is_empty());
         until(|| running.load(Ordering::SeqCst) >= at_once as u64);
         assert_eq!(running.load(Ordering::SeqCst), at_once as u64);
 
@@ -249,7 +250,7 @@ async fn what_the_disk_does_not_answer_is_given_up_and_writes_nothing() {
         "a job must be refused at once while every thread is blocked: {at_once:?}"
     );
     bench.engine.open();
-    until(|| bench.disk.shared.is_idle());
+    until(|| bench.disk.pool.is_idle());
     assert_eq!(bench.store.stored(&key()), Stored::Missing);
     assert_eq!(bench.disk.refused_total(), 4);
     bench.all(0);
@@ -260,7 +261,7 @@ async fn at_the_end_what_waits_is_refused_and_what_is_being_done_is_answered() {
     let bench = Bench::new(1, AGES);
     bench.hang();
     (1..4).for_each(|number| bench.read(number));
-    bench.disk.shared.close();
+    bench.disk.pool.close();
     bench.read(4);
     let closed = |number| JobAnswer::Read(number, Err(EngineError::Closed.into()));
     let refused = [bench.next(), bench.next(), bench.next(), bench.next()];

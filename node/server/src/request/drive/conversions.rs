@@ -1,4 +1,7 @@
-//! Reads of a bucket that is being converted. Its replicas change generation at different times, and then lack keys.
+//! Reads in a bucket that is being converted to another mode, for example from eventual to linearizable.
+//!
+//! A conversion begins a new generation of the bucket. The replicas switch to it at different times, and may lack keys
+//! just after that. So a client's read that overlaps the switch fails instead of returning a wrong result.
 
 use std::sync::Arc;
 
@@ -10,23 +13,27 @@ use super::Driver;
 use crate::request::register::without_replicas;
 
 impl Driver {
-    /// Fails a read that has overlapped a conversion. `before` is the [`readable_since`] of its bucket when it began.
+    /// Fails a read that has overlapped a conversion. Call it when the read ends, with the [`readable_since`] that the
+    /// bucket had when the read began.
     ///
-    /// No replica begins the next generation until this node has confirmed the step before. So it is enough to look here.
+    /// It is enough to check on this node, because no replica begins the next generation until this node has confirmed
+    /// the previous step of the conversion.
     ///
     /// [`readable_since`]: rondo_storage::store::BucketRule::readable_since
     pub(crate) fn check_unconverted(
         &self,
         bucket: &str,
         n: ReplicationFactor,
-        before: Option<u64>,
+        since_at_start: Option<u64>,
     ) -> Result<(), Failure> {
-        let since = self.local.store().buckets().rule_of(bucket).readable_since();
-        let is_valid = since.is_some() && since == before;
-        if is_valid { Ok(()) } else { Err(without_replicas(n, Outcome::NotApplied)) }
+        let since_now = self.local.store().buckets().rule_of(bucket).readable_since();
+        let was_readable_throughout = since_now.is_some() && since_now == since_at_start;
+
+        if was_readable_throughout { Ok(()) } else { Err(without_replicas(n, Outcome::NotApplied)) }
     }
 
-    /// Reads a key for the conversion of its bucket. A register is read like any other object, because it has no leader then.
+    /// Reads a key for the conversion itself. A register is read like any other object, because it has no leader while
+    /// its bucket is being converted.
     pub(crate) async fn read_to_convert(
         self: &Arc<Self>,
         request: ReadRequest,
@@ -34,7 +41,11 @@ impl Driver {
     ) -> Result<ReadAnswer, Failure> {
         let generation = self.local.store().buckets().generation_of(request.key.bucket());
         let now = self.clock.now();
-        let (machine, actions) = Read::start(request, view, |node| self.replicas.read_p95(node), &self.options, now);
-        self.run(machine, actions, None, now).await.result?.in_generation(generation)
+
+        let read_p95 = |node| self.replicas.read_p95(node);
+        let (machine, actions) = Read::start(request, view, read_p95, &self.options, now);
+        let answer = self.run(machine, actions, None, now).await.result?;
+
+        answer.in_generation(generation)
     }
 }

@@ -1,4 +1,7 @@
-//! The machines that the driver runs, behind one trait.
+//! One trait for the coordinator's read and write state machines, so that a single loop (`running.rs`) runs them all.
+//!
+//! A machine does no I/O. It takes events and returns actions. Most methods here only call the machine's own method of
+//! the same name, and the methods with a default body are those that only some machines need.
 
 use rondo_coordinator::get::{Read, SettledRead};
 use rondo_coordinator::pace::Measure;
@@ -12,33 +15,46 @@ use rondo_storage::store::SiblingSizes;
 pub(super) trait Machine: Send + 'static {
     type Answer: Send + 'static;
 
-    /// Handles an event that answers the action with this number.
+    /// Handles an event that is the result of the action with this number.
     fn on_event(&mut self, step: StepNumber, event: Event, now: Now) -> Actions;
+
+    /// Whether all work is done, including what follows the response.
     fn is_finished(&self) -> bool;
-    /// The epoch that every operation carries.
+
+    /// The epoch of the topology for which the request was planned. Every operation on a replica carries it.
     fn planned(&self) -> Epoch;
-    /// The client has disconnected before it had its answer.
+
+    /// Records that the client has disconnected before it had its response.
     fn abandon(&mut self);
-    /// Precedes each wake-up and each setback.
+
+    /// Gives a late node more time if the other replicas would be no quicker. It is called before each wake-up, and
+    /// before each reply which says that another node may have run out of time.
     fn compare(&mut self, _: Measure<'_>, _: Now) {}
-    /// Precedes each wake-up, with the newest view.
+
+    /// Checks in the newest view whether the awaited nodes have stalled. It is called before each wake-up.
     fn notice_stalls(&mut self, _: &View, _: Now) {}
-    /// Precedes each wake-up.
+
+    /// Tells a read how large other requests have found the key's siblings to be. It is called before each wake-up.
     fn notice_siblings(&mut self, _: &SiblingSizes) -> Actions {
         Actions::new()
     }
-    /// Precedes each event while this node is drained.
+
+    /// Tells a write that it may succeed only once another node has it too (C30). It is called before each event while
+    /// this node is drained.
     fn notice_drain(&mut self) {}
-    /// See [`Write::is_evaluating`].
+
+    /// Whether this is a conditional write for which other replicas that evaluate conditions on the key must wait.
     fn is_evaluating(&self) -> bool {
         false
     }
-    /// See [`Read::is_for_condition`].
+
+    /// Whether this read serves to evaluate the condition of a write. The replicas must then be told so.
     fn reads_for_condition(&self) -> bool {
         false
     }
+
+    /// Returns the response for the client, if that is what the action is. Returns any other action as the error.
     #[allow(clippy::result_large_err, reason = "an action that is not an answer is only passed on")]
-    /// Takes the action that answers this kind of request. Returns any other action as the error.
     fn answer(action: Action) -> Result<Result<Self::Answer, Failure>, Action>;
 }
 
@@ -66,9 +82,10 @@ impl Machine for Write {
     }
 
     fn notice_drain(&mut self) {
-        if !mutant("acknowledges alone while drained") {
-            Self::notice_drain(self);
+        if mutant("acknowledges alone while drained") {
+            return;
         }
+        Self::notice_drain(self);
     }
 
     fn is_evaluating(&self) -> bool {
@@ -84,6 +101,7 @@ impl Machine for Write {
         match action {
             Action::AnswerWrite(answer) => Ok(answer),
             Action::MergeHere { ref key, ref object, .. } => {
+                // Only the simulator's checkers receive this.
                 tell(|| (key.clone(), object.clone()));
                 Err(action)
             }

@@ -1,4 +1,10 @@
-//! Elections of this node, and the promises that it makes. Requests that need the same election share it.
+//! Runs the elections in which this node is the candidate, and makes its promises to any candidate.
+//!
+//! The registers of one partition with the same N form a *group*, which has one leader in each numbered *round*. A
+//! candidate becomes the leader once a majority of the replicas has *promised* its round, that is, to refuse all
+//! earlier rounds. The [`Election`] state machine decides whom to ask, and this file carries out its actions.
+//!
+//! Requests that need an election in the same group share one.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -23,17 +29,20 @@ type Elected = Box<dyn FnOnce(Result<(), Failure>) + Send>;
 /// The elections that are under way. Shared by all workers.
 #[derive(Default)]
 pub(crate) struct Elections {
-    /// The requests that wait for each of them.
+    /// The callbacks of the requests that wait for each election.
     waiting: Mutex<HashMap<Group, Vec<Elected>>>,
-    /// When another node has last asked for a promise. There are at most nine groups for each partition.
+    /// When another candidate last asked this node for a promise. There are at most nine groups for each partition.
     pub(super) competitors: Mutex<HashMap<Group, Now>>,
-    /// The groups for which this node asks for a lease.
+    /// The groups for which this node is currently asking for a lease.
     pub(super) leases: Mutex<HashSet<Group>>,
 }
 
 impl Driver {
-    /// Makes this node the leader of a key's group in a round above this one, unless it leads a round that will do
+    /// Makes this node the leader of a key's group, and then calls `elected`
     /// ([`RegisterAction::Elect`](rondo_coordinator::register::RegisterAction::Elect)).
+    ///
+    /// No election is held if this node already leads a round that is at least `above`, and later than the round in
+    /// which the request has failed.
     pub(crate) fn elect(
         self: &Arc<Self>,
         token: Token,
@@ -46,46 +55,60 @@ impl Driver {
         let (Some(group), Some(view)) = (store.registers().group(token, n), (self.newest_view)()) else {
             return elected(Err(Failure::Busy));
         };
+
         let mut under_way = self.elections.waiting.lock();
         if let Some(waiting) = under_way.get_mut(&group) {
             return waiting.push(Box::new(elected));
         }
-        let is_usable = |round| round >= above && round > failed_in;
-        // Read while the elections are locked, so that one that has just ended counts.
-        if store.registers().leads(group, view.placement(token, n).since).is_some_and(is_usable) {
+
+        // This is read while the elections are locked, so that an election that has just ended counts.
+        let led_round = store.registers().leads(group, view.placement(token, n).since);
+        if led_round.is_some_and(|round| round >= above && round > failed_in) {
             drop(under_way);
             return elected(Ok(()));
         }
+
         under_way.insert(group, vec![Box::new(elected)]);
         drop(under_way);
+
         let driver = self.clone();
         rondo_host::spawn(async move {
             let result = driver.hold_election(group, above, Election::start).await;
+
             let waiting = driver.elections.waiting.lock().remove(&group).unwrap_or_default();
-            waiting.into_iter().for_each(|elected| elected(result.clone()));
+            for elected in waiting {
+                elected(result.clone());
+            }
         });
     }
 
-    /// Begins new rounds of partitions that this node has refilled, for the buckets with up to this N. Until then its votes
-    /// must not count. Returns the partitions of which all replicas have answered.
+    /// Begins new rounds in partitions that this node has refilled, for the buckets with up to this N. Until then this
+    /// node's votes must not count. Returns the partitions in which all replicas have responded.
     pub(crate) async fn elect_after_refill(
         self: &Arc<Self>,
         partitions: &[PartitionId],
         n_max: ReplicationFactor,
     ) -> Vec<PartitionId> {
-        let electing = partitions.iter().map(|&partition| {
+        let mut tasks = Vec::new();
+        for &partition in partitions {
             let driver = self.clone();
-            rondo_host::spawn(async move { driver.begin_rounds(partition, n_max).await.is_ok().then_some(partition) })
-        });
+            let task = rondo_host::spawn(async move { driver.begin_rounds(partition, n_max).await.is_ok() });
+            tasks.push((partition, task));
+        }
+
         let mut begun = Vec::new();
-        for electing in electing.collect::<Vec<_>>() {
-            begun.extend(electing.await.ok().flatten());
+        for (partition, task) in tasks {
+            if matches!(task.await, Ok(true)) {
+                begun.push(partition);
+            }
         }
         begun
     }
 
+    /// Holds an election in each group of the partition for which this node takes writes.
     async fn begin_rounds(self: Arc<Self>, partition: PartitionId, n_max: ReplicationFactor) -> Result<(), Failure> {
         let view = (self.newest_view)().ok_or(Failure::Busy)?;
+
         for n in self.buckets.register_factors() {
             if n <= n_max && view.placement_of(partition, n).takes_writes(view.this()) {
                 self.hold_election(Group { partition, n }, Round(0), Election::after_refill).await?;
@@ -94,50 +117,64 @@ impl Driver {
         Ok(())
     }
 
+    /// Runs the election that `start` creates, for a round above `above` and above any that this node has promised.
     async fn hold_election(
         self: &Arc<Self>,
         group: Group,
         above: Round,
         start: fn(Group, Round, &Arc<View>) -> (Election, ElectionActions),
     ) -> Result<(), Failure> {
-        let (store, view) = (self.local.store(), (self.newest_view)().ok_or(Failure::Busy)?);
-        let (mut election, mut actions) = start(group, above.max(store.registers().promised(group)), &view);
-        let (events, mut received) = unbounded_channel();
-        let (planned, began) = (election.planned(), self.clock.now());
-        let (mut deadline, latest) = (began + election.patience(Now::ZERO), began + election.patience(Now::MAX));
+        let store = self.local.store();
+        let view = (self.newest_view)().ok_or(Failure::Busy)?;
+        let above = above.max(store.registers().promised(group));
+        let (mut election, mut actions) = start(group, above, &view);
+
+        let planned = election.planned();
         let restraint = election.restraint();
         let candidacy = if election.is_after_refill() { Candidacy::Refilled } else { Candidacy::New };
+
+        // The deadline is extended if the nodes turn out to be slow, so messages get the latest one that is possible.
+        let began = self.clock.now();
+        let mut deadline = began + election.patience(Now::ZERO);
+        let deadline_max = began + election.patience(Now::MAX);
+
+        let (events, mut received) = unbounded_channel();
         loop {
             for action in actions {
-                let (driver, events) = (self.clone(), events.clone());
+                let events = events.clone();
                 match action {
-                    ElectionAction::PromiseHere(round) => drop(rondo_host::spawn(async move {
-                        if !driver.let_competitors_finish(group, restraint, deadline).await {
-                            return;
-                        }
-                        let promised = driver.promise(group, round, candidacy, planned).await;
-                        drop(events.send(ElectionEvent::Promised(promised)));
-                    })),
+                    ElectionAction::PromiseHere(round) => {
+                        let driver = self.clone();
+                        rondo_host::spawn(async move {
+                            if driver.let_competitors_finish(group, restraint, deadline).await {
+                                let promised = driver.promise(group, round, candidacy, planned).await;
+                                drop(events.send(ElectionEvent::Promised(promised)));
+                            }
+                        });
+                    }
                     ElectionAction::Send { to, round, request } => {
-                        let event = move |result| ElectionEvent::Reply { from: to, round, result };
-                        let reply = Box::new(move |result| drop(events.send(event(result))));
-                        self.replicas.send(to, request, planned, None, latest, reply);
+                        let to_event = move |result| ElectionEvent::Reply { from: to, round, result };
+                        let reply = Box::new(move |result| drop(events.send(to_event(result))));
+                        self.replicas.send(to, request, planned, None, deadline_max, reply);
                     }
                     ElectionAction::Finish(result) => {
                         let round = result?;
                         store.registers().lead(group, round, planned);
+
                         reached("leaders");
                         tracing::debug!(partition = group.partition.0, n = group.n.get(), round = round.0, "leads");
                         return Ok(());
                     }
                 }
             }
+
             let until = deadline.min(self.clock.now() + Election::LATE_AFTER);
             let event = match timeout_at(self.clock.instant(until), received.recv()).await {
                 Ok(event) => event.expect("invariant: `events` keeps the channel open"),
                 Err(_) if until < deadline => {
                     let view = (self.newest_view)().ok_or(Failure::Busy)?;
-                    deadline = deadline.max(began + election.patience(self.pace_of_majorities(&view, group.n)));
+                    let pace = self.pace_of_majorities(&view, group.n);
+                    deadline = deadline.max(began + election.patience(pace));
                     ElectionEvent::Late(view)
                 }
                 Err(_) => ElectionEvent::TimedOut,
@@ -146,19 +183,29 @@ impl Driver {
         }
     }
 
-    /// Waits until no other node has asked for a promise for the time `restraint` (L6). Returns false if that takes until the deadline.
+    /// Waits until no other candidate has asked for a promise for the time `restraint`. Returns `false` if that would
+    /// take until the deadline.
+    ///
+    /// This gives a competitor the time to finish a request (L6). Otherwise distant replicas would depose each other
+    /// for ever, because an election is quicker than a request.
     async fn let_competitors_finish(&self, group: Group, restraint: Now, deadline: Now) -> bool {
         loop {
-            let until = self.elections.competitors.lock().get(&group).map(|asked_at| *asked_at + restraint);
-            match until.filter(|until| *until > self.clock.now()) {
-                Some(until) if until < deadline => tokio::time::sleep_until(self.clock.instant(until)).await,
-                until => return until.is_none(),
+            let Some(asked_at) = self.elections.competitors.lock().get(&group).copied() else { return true };
+
+            let until = asked_at + restraint;
+            if until <= self.clock.now() {
+                return true;
             }
+            if until >= deadline {
+                return false;
+            }
+
+            tokio::time::sleep_until(self.clock.instant(until)).await;
         }
     }
 
-    /// Promises a round, and waits until everything from earlier rounds is on disk. If another node has a lease, it first
-    /// waits for its end.
+    /// Promises a round, and waits until everything from earlier rounds is on disk. If another node has a lease, it
+    /// first waits for the lease to end.
     pub(super) async fn promise(
         &self,
         group: Group,
@@ -166,21 +213,27 @@ impl Driver {
         candidacy: Candidacy,
         planned: Epoch,
     ) -> Result<(), StoreError> {
-        let (store, give_up_at) = (self.local.store(), self.clock.now() + Election::PATIENCE);
-        let (earlier, written) = loop {
+        let store = self.local.store();
+        let give_up_at = self.clock.now() + Election::PATIENCE;
+
+        let (earlier_writes, promise_written) = loop {
             let (sender, written) = oneshot::channel();
-            let done = Box::new(move |result| drop(sender.send(result)));
-            match store.registers().promise(group, round, candidacy, planned, done) {
+            let on_written = Box::new(move |result| drop(sender.send(result)));
+
+            match store.registers().promise(group, round, candidacy, planned, on_written) {
+                Ok(earlier_writes) => break (earlier_writes, written),
                 Err(StoreError::Leased(left)) if self.clock.now() + left < give_up_at => tokio::time::sleep(left).await,
-                promised => break (promised?, written),
+                Err(error) => return Err(error),
             }
         };
+
         if !mutant("promises at once") {
-            written.await.map_err(|_| EngineError::Closed)??;
-            while !store.are_done(earlier) {
+            promise_written.await.map_err(|_| EngineError::Closed)??;
+            while !store.are_done(earlier_writes) {
                 tokio::time::sleep(PROMISE_PAUSE).await;
             }
         }
+
         store.registers().note_promise(group, round);
         Ok(())
     }

@@ -1,4 +1,8 @@
-//! Reads that the leader answers from its own copy, and the leases that it needs for that.
+//! Lets the leader of a register serve reads from its own copy, in buckets with `lease_reads`.
+//!
+//! A linearizable read normally asks a majority, because another node may have become the leader. A *lease* rules that
+//! out for a short time: a majority of the replicas has agreed to promise nothing to other candidates until it ends.
+//! A lease covers one *group*, the registers of a partition that have the same N, in the leader's current *round*.
 
 use std::sync::Arc;
 
@@ -13,8 +17,8 @@ use tokio::sync::mpsc::unbounded_channel;
 use crate::request::drive::Driver;
 
 impl Driver {
-    /// Answers a read from this node's own copy, if it leads the key with a lease. If it should lead, but does not, it
-    /// takes over, while this read asks a majority.
+    /// Serves a read from this node's own copy, if this node leads the key with a lease. Otherwise it returns `None`,
+    /// and the caller asks a majority.
     pub(super) fn read_leased(
         self: &Arc<Self>,
         request: &mut RegisterRequest,
@@ -23,19 +27,27 @@ impl Driver {
         if !request.is_leased || !matches!(request.operation, Operation::Read) {
             return None;
         }
-        let (store, token, n) = (self.local.store(), request.key.token(), request.n);
+
+        let store = self.local.store();
+        let token = request.key.token();
+        let n = request.n;
         let planned = view.placement(token, n).since;
         let group = store.registers().group(token, n)?;
-        let Some((round, left)) = store.registers().lease(group, planned) else {
+
+        let Some((round, time_left)) = store.registers().lease(group, planned) else {
             request.is_leased = false;
+
+            // If this node should be the leader, it takes over in the background while this read asks a majority.
             if is_first(group, view) {
                 self.elect(token, n, Round(0), Round(0), drop);
             }
             return None;
         };
-        if left < LEASE / 2 {
+
+        if time_left < LEASE / 2 {
             self.renew_lease(group, round, view);
         }
+
         let object = store.registers().read_leased(&request.key, n, planned)?;
         reached("reads with a lease");
         Some(RegisterAnswer::Read(ReadAnswer {
@@ -48,13 +60,16 @@ impl Driver {
         }))
     }
 
-    /// Asks the other replicas for a lease, unless that is under way. Only reads renew a lease, so a group without any costs
-    /// nothing.
+    /// Asks the other replicas for a lease in the background, unless that is already under way. Only reads renew a
+    /// lease, so a group without reads costs nothing.
     fn renew_lease(self: &Arc<Self>, group: Group, round: Round, view: &Arc<View>) {
-        if !self.elections.leases.lock().insert(group) {
+        let is_under_way = !self.elections.leases.lock().insert(group);
+        if is_under_way {
             return;
         }
-        let (driver, view) = (self.clone(), view.clone());
+
+        let driver = self.clone();
+        let view = view.clone();
         rondo_host::spawn(async move {
             driver.ask_for_lease(group, round, &view).await;
             driver.elections.leases.lock().remove(&group);
@@ -62,26 +77,32 @@ impl Driver {
     }
 
     async fn ask_for_lease(&self, group: Group, round: Round, view: &Arc<View>) {
-        let (store, asked_at) = (self.local.store(), self.local.store().clock().steady());
-        let Some((mut votes, messages)) = LeaseVotes::begin(group, round, view) else { return };
-        let (deadline, (replies, mut received)) = (self.clock.now() + LEASE, unbounded_channel());
-        for (replica, request) in messages {
+        // The lease counts from before the requests are sent, so it begins here earlier than on any other replica.
+        let store = self.local.store();
+        let mut lease_start = store.clock().steady();
+
+        let Some((mut votes, requests)) = LeaseVotes::begin(group, round, view) else { return };
+        let deadline = self.clock.now() + LEASE;
+        let (replies, mut received) = unbounded_channel();
+        for (replica, request) in requests {
             let replies = replies.clone();
             let reply = Box::new(move |result| drop(replies.send((replica, result))));
             self.replicas.send(replica, request, votes.planned(), None, deadline, reply);
         }
         drop(replies);
+
+        // This needs no timeout, because every request gets a reply or fails at its deadline.
         while votes.decision().is_none() {
-            // Every message is answered, or fails at its deadline.
             let Some((replica, result)) = received.recv().await else { return };
             votes.on_reply(replica, &result);
         }
-        if votes.decision() == Some(true) {
-            store.registers().begin_lease(
-                group,
-                round,
-                asked_at + LEASE * if mutant("stretches leases") { 50 } else { 0 },
-            );
+
+        let is_granted = votes.decision() == Some(true);
+        if is_granted {
+            if mutant("stretches leases") {
+                lease_start += LEASE * 50;
+            }
+            store.registers().begin_lease(group, round, lease_start);
         }
     }
 }

@@ -1,10 +1,12 @@
-//! Lets the transactions of this node take a key one after the other.
+//! Makes the transactions of this node take turns on each key.
 //!
-//! Only intents keep transactions apart. But a transaction that meets one can only ask again and again, each time with a round of
-//! messages, and may never be the first. With these queues, a busy key has one such transaction for each node.
+//! The queues are not needed for correctness: the *intents*, with which a transaction locks its keys on the replicas,
+//! keep transactions apart. But a transaction that meets an intent can only try again and again, each time with a round
+//! of messages, and may never be the first. With these queues, only one transaction per node competes for a busy key.
 //!
-//! A transaction gets all its keys at once. If it held some while it waited for others, long chains would wait for one slow
-//! transaction. Later ones may use its free keys meanwhile, but only until it has been overtaken once, so it cannot starve.
+//! A transaction gets all its keys at once. If it held some while it waited for others, long chains would wait for one
+//! slow transaction. While it waits, a later transaction may *overtake* it on a key that is free. After that has
+//! happened once, no later transaction may, so it cannot starve.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,25 +21,29 @@ type Ticket = u64;
 
 /// The transactions of this node that wait for their turn, or have it.
 #[derive(Default)]
-pub(super) struct Queues(Mutex<State>);
+pub(super) struct Queues(Mutex<QueueTable>);
 
 #[derive(Default)]
-struct State {
-    by_key: BTreeMap<Key, Queue>,
-    members: BTreeMap<Ticket, Member>,
+struct QueueTable {
+    by_key: BTreeMap<Key, KeyQueue>,
+    entries: BTreeMap<Ticket, QueueEntry>,
     next_ticket: Ticket,
 }
 
+/// The transactions that need one key.
 #[derive(Default)]
-struct Queue {
+struct KeyQueue {
+    /// The transaction whose turn it is.
     holder: Option<Ticket>,
     waiting: BTreeSet<Ticket>,
 }
 
-struct Member {
+/// One transaction in the queues.
+struct QueueEntry {
+    /// The keys that it holds or waits for.
     keys: Vec<Key>,
     was_overtaken: bool,
-    /// Tells it that its turn has come. `None` from then on.
+    /// Tells the transaction that its turn has come. It is `None` from then on.
     wake: Option<oneshot::Sender<()>>,
 }
 
@@ -48,7 +54,7 @@ pub(super) struct Turns {
 }
 
 impl Turns {
-    /// Leaves the queues of all other keys.
+    /// Leaves the queues of all keys but this one. With `None`, leaves all queues.
     pub(super) fn keep_only(&mut self, key: Option<&Key>) {
         self.queues.0.lock().leave(self.ticket, key);
     }
@@ -56,22 +62,23 @@ impl Turns {
 
 impl Drop for Turns {
     fn drop(&mut self) {
-        let mut state = self.queues.0.lock();
-        state.leave(self.ticket, None);
-        state.members.remove(&self.ticket);
+        let mut table = self.queues.0.lock();
+        table.leave(self.ticket, None);
+        table.entries.remove(&self.ticket);
     }
 }
 
 impl Queues {
-    /// Like [`Self::wait`], but gives up when only a third of the time until the deadline is left. In a long queue, each turn would
-    /// otherwise go to a transaction that has no time to finish, and none would succeed.
+    /// Like [`Self::wait`], but gives up when only a third of the time until the deadline is left. In a long queue,
+    /// each turn would otherwise go to a transaction that has no time to finish, and none would succeed.
     pub(super) async fn wait_in_time(
         self: &Arc<Self>,
         keys: Vec<Key>,
         deadline: Instant,
         on_wait: impl FnOnce(),
     ) -> Option<Turns> {
-        timeout(deadline.saturating_duration_since(Instant::now()) * 2 / 3, self.wait(keys, on_wait)).await.ok()
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        timeout(time_left * 2 / 3, self.wait(keys, on_wait)).await.ok()
     }
 
     /// Waits for the turn at all keys. `on_wait` is called if another transaction is first.
@@ -88,7 +95,8 @@ impl Queues {
     }
 }
 
-impl State {
+impl QueueTable {
+    /// Adds a transaction to the queues of its keys, and gives it its turn if it need not wait.
     fn enter(&mut self, keys: Vec<Key>, wake: oneshot::Sender<()>) -> Ticket {
         let ticket = self.next_ticket;
         self.next_ticket += 1;
@@ -96,7 +104,7 @@ impl State {
         for key in &keys {
             self.by_key.entry(key.clone()).or_default().waiting.insert(ticket);
         }
-        self.members.insert(ticket, Member { keys, was_overtaken: false, wake: Some(wake) });
+        self.entries.insert(ticket, QueueEntry { keys, was_overtaken: false, wake: Some(wake) });
 
         if self.may_go(ticket) {
             self.give_turn(ticket);
@@ -104,14 +112,18 @@ impl State {
         ticket
     }
 
+    /// Removes a transaction from the queues of all its keys except `kept`, and passes those keys on.
     fn leave(&mut self, ticket: Ticket, kept: Option<&Key>) {
-        let left = Vec::from_iter(self.member(ticket).keys.extract_if(.., |key| Some(&*key) != kept));
+        let left = Vec::from_iter(self.entry(ticket).keys.extract_if(.., |key| Some(&*key) != kept));
         for key in &left {
             let queue = queue_of(&mut self.by_key, key);
-            queue.holder.take_if(|holder| *holder == ticket);
+            if queue.holder == Some(ticket) {
+                queue.holder = None;
+            }
             queue.waiting.remove(&ticket);
         }
 
+        // All keys are released before any is passed on, because the next transaction may need several of them.
         for key in &left {
             if let Some(next) = self.next_at(key) {
                 self.give_turn(next);
@@ -135,43 +147,52 @@ impl State {
             if self.may_go(ticket) {
                 return Some(ticket);
             }
-            if self.members[&ticket].was_overtaken {
+
+            // No later transaction may pass this one.
+            if self.entries[&ticket].was_overtaken {
                 break;
             }
         }
         None
     }
 
+    /// Whether a waiting transaction may have its turn now.
     fn may_go(&self, ticket: Ticket) -> bool {
-        let queues = || self.members[&ticket].keys.iter().map(|key| &self.by_key[key]);
-        let mut earlier = queues().flat_map(|queue| queue.waiting.range(..ticket));
+        let queues = || self.entries[&ticket].keys.iter().map(|key| &self.by_key[key]);
+        if queues().any(|queue| queue.holder.is_some()) {
+            return false;
+        }
 
-        queues().all(|queue| queue.holder.is_none()) && earlier.all(|other| !self.members[other].was_overtaken)
+        // It would overtake the earlier transactions that wait for its keys, and none may be overtaken twice.
+        let mut earlier = queues().flat_map(|queue| queue.waiting.range(..ticket));
+        earlier.all(|other| !self.entries[other].was_overtaken)
     }
 
+    /// Makes a transaction the holder of all its keys, and wakes it.
     fn give_turn(&mut self, ticket: Ticket) {
         let mut overtaken = Vec::new();
-        for key in &self.members[&ticket].keys {
+        for key in &self.entries[&ticket].keys {
             let queue = queue_of(&mut self.by_key, key);
             queue.holder = Some(ticket);
             queue.waiting.remove(&ticket);
             overtaken.extend(queue.waiting.range(..ticket).copied());
         }
+
         for other in overtaken {
-            self.member(other).was_overtaken = true;
+            self.entry(other).was_overtaken = true;
         }
 
-        let wake = self.member(ticket).wake.take().expect("invariant: a transaction gets one turn");
-        // It may be about to leave.
+        // Sending fails if the transaction has given up and is about to leave.
+        let wake = self.entry(ticket).wake.take().expect("invariant: a transaction gets one turn");
         let _ = wake.send(());
     }
 
-    fn member(&mut self, ticket: Ticket) -> &mut Member {
-        self.members.get_mut(&ticket).expect("invariant: a member stays until its place is dropped")
+    fn entry(&mut self, ticket: Ticket) -> &mut QueueEntry {
+        self.entries.get_mut(&ticket).expect("invariant: a member stays until its place is dropped")
     }
 }
 
-fn queue_of<'a>(by_key: &'a mut BTreeMap<Key, Queue>, key: &Key) -> &'a mut Queue {
+fn queue_of<'a>(by_key: &'a mut BTreeMap<Key, KeyQueue>, key: &Key) -> &'a mut KeyQueue {
     by_key.get_mut(key).expect("invariant: a queue stays while it has a transaction")
 }
 
@@ -200,7 +221,7 @@ mod tests {
         drop(third.await);
 
         let state = queues.0.lock();
-        assert_eq!((waits.get(), state.by_key.len(), state.members.len()), (3, 0, 0));
+        assert_eq!((waits.get(), state.by_key.len(), state.entries.len()), (3, 0, 0));
     }
 
     #[tokio::test]

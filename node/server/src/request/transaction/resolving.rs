@@ -1,6 +1,15 @@
-//! The one loop that resolves intents. Every request of a client on a register passes here.
+//! The one loop that resolves intents. Every client request on a register passes through it.
 //!
-//! It runs on the client's node. If the leader waited instead, that node would take it for silent, and have it replaced.
+//! An *intent* is the lock that an unfinished transaction has written into a key. One of a transaction's intents is the
+//! *primary*, which records whether it commits, and the others are *secondaries*. To *resolve* an intent is to ask the
+//! primary for the decision, and then to apply or remove the intent. If the transaction is undecided, the request waits
+//! for it, and aborts it after a while.
+//!
+//! A write that meets an intent resolves it and tries again (N1). A read that meets a secondary returns the old value
+//! if the primary is undecided. Otherwise it resolves the intent and reads again (N6).
+//!
+//! The loop runs on the client's node. If the key's leader waited instead, the client's node would take it for
+//! unresponsive, and have it replaced.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -20,12 +29,12 @@ use crate::request::drive::Driver;
 use crate::request::register::without_replicas;
 use crate::request::steps::Answered;
 
-/// For whom requests are made.
+/// On whose behalf requests are made. It matters in a bucket that [is lost](crate::Service::is_lost).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// A bucket that [is lost](crate::Service::is_lost) refuses it.
+    /// A lost bucket refuses the requests of clients.
     Client,
-    /// It fills such a bucket again, and so takes a primary that the bucket lacks for gone.
+    /// A restore fills a lost bucket again. So if the bucket lacks a primary, the restore takes that primary for gone.
     Restore,
 }
 
@@ -33,11 +42,11 @@ pub(crate) enum Caller {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OnUndecided {
     Wait,
-    /// Its transaction holds higher keys, so waiting could close a circle (N7).
+    /// The request's own transaction holds higher keys, so waiting could cause a deadlock (N7).
     GiveUp,
 }
 
-/// What the calls for one request have in common.
+/// What all calls for one client request have in common. A *call* is a request on a single register.
 pub(crate) struct Errand {
     pub(crate) began: Now,
     pub(crate) deadline: Now,
@@ -61,35 +70,45 @@ impl Driver {
         caller: Caller,
     ) -> Answered<RegisterAnswer> {
         let (answered, request) = self.try_register(request, view, trace.clone()).await;
-        if self.obstacle(&mut Obstacles::default(), &answered.result).is_none() {
+        if !self.has_met_intent(&answered.result) {
             return answered;
         }
+
+        // The loop is boxed, so that the future of every other request stays small.
         let errand = Errand { began: self.clock.now(), deadline: request.deadline, trace, caller };
-        // Boxed, so that the future of every other request stays small.
-        Box::pin(self.overcome(answered, request, OnUndecided::Wait, None, &errand)).await
+        Box::pin(self.resolve_and_retry(answered, request, OnUndecided::Wait, None, &errand)).await
     }
 
-    /// Makes the call of a transaction, and resolves the intents that are in its way.
+    /// Makes a call of a transaction, and resolves the intents that are in its way.
     pub(super) async fn call_resolving(self: &Arc<Self>, call: Call, errand: &Errand) -> Reply {
         let Call { waits, is_held, precedence, .. } = call;
         let on_undecided = if waits { OnUndecided::Wait } else { OnUndecided::GiveUp };
+
         let (request, view) = match self.request_for(call, errand) {
             Ok(request) => request,
             Err(reply) => return *reply,
         };
         let (answered, request) = self.try_register(request, view, errand.trace.clone()).await;
-        if is_held || self.obstacle(&mut Obstacles::default(), &answered.result).is_none() {
+
+        // With `is_held`, the intent on the key is the transaction's own, or one that it wants to inspect.
+        if is_held || !self.has_met_intent(&answered.result) {
             return answered.result;
         }
-        Box::pin(self.overcome(answered, request, on_undecided, precedence, errand)).await.result
+        Box::pin(self.resolve_and_retry(answered, request, on_undecided, precedence, errand)).await.result
+    }
+
+    /// Whether an intent was in the way of the request that got this reply.
+    fn has_met_intent(&self, reply: &Reply) -> bool {
+        self.obstacle(&mut Obstacles::default(), reply).is_some()
     }
 
     fn obstacle(&self, obstacles: &mut Obstacles, reply: &Reply) -> Option<Obstacle> {
         obstacles.find(reply, || self.local.store().clock().now_us())
     }
 
-    /// Repeats a request until no intent is in its way.
-    async fn overcome(
+    /// Repeats a request until no intent is in its way. `answered` is the result of its first attempt. With a
+    /// `precedence`, the request's transaction may abort transactions of a lower rank (N13).
+    async fn resolve_and_retry(
         self: &Arc<Self>,
         mut answered: Answered<RegisterAnswer>,
         mut request: RegisterRequest,
@@ -102,68 +121,91 @@ impl Driver {
             reached("waits for intents");
             self.transactions.count(|status| status.waits += 1);
         }
-        let (mut waiter, mut obstacles) = (Waiter::new(self.patience(), precedence), Obstacles::default());
+
+        let mut waiter = Waiter::new(self.patience(), precedence);
+        let mut obstacles = Obstacles::default();
         let _span = span(errand.trace.as_deref(), "wait for an intent");
+
+        // `may_pass` means that the reply is valid as it is if the intent's transaction turns out to be undecided.
         while let Some(Obstacle { lock, may_pass }) = self.obstacle(&mut obstacles, &answered.result) {
-            let (now, wall_us) = (self.clock.now(), self.time_for_ages(errand));
+            let now = self.clock.now();
+            let wall_us = self.time_for_ages(errand);
+
+            // The manner says what to do if the primary is undecided. Without one, the primary is not asked this time.
             let manner = match on_undecided {
                 _ if may_pass => Some(Manner::Patient),
                 OnUndecided::Wait => waiter.meet(&request.key, &lock, now, wall_us),
-                // The transaction may have waited for a dead coordinator. It resolves its other intents concurrently.
+                // The transaction may have waited for a dead coordinator, whose other intents it resolves concurrently.
                 OnUndecided::GiveUp if waiter.is_late(errand.began, now) => Some(waiter.by_age(wall_us)),
-                OnUndecided::GiveUp => matches!(lock.role, Role::Secondary(_)).then_some(Manner::Patient),
+                OnUndecided::GiveUp if matches!(lock.role, Role::Secondary(_)) => Some(Manner::Patient),
+                OnUndecided::GiveUp => None,
             };
             let progress = match manner {
                 Some(manner) => self.resolve(&request.key, &lock, manner, errand).await,
                 None => Progress::Undecided,
             };
+
             match progress {
-                Progress::Resolved if is_read && mutant("does not read again") => break,
-                Progress::Resolved => {}
+                Progress::Resolved => {
+                    let skips_second_read = mutant("does not read again");
+                    if is_read && skips_second_read {
+                        break;
+                    }
+                }
                 Progress::Undecided if may_pass => break,
                 _ if on_undecided == OnUndecided::GiveUp => return Failure::Locked(Box::new(lock)).into(),
                 _ => {
-                    let until = errand.deadline.min(self.clock.now() + waiter.pause(rondo_host::random()));
-                    tokio::time::sleep_until(self.clock.instant(until)).await;
+                    let retry_at = self.clock.now() + waiter.pause(rondo_host::random());
+                    tokio::time::sleep_until(self.clock.instant(errand.deadline.min(retry_at))).await;
                 }
             }
-            // The failure of a primary is not passed on. It would be about a key that the client may not know.
+
+            // A failure to reach the primary is not passed on, because it is about a key that the client may not know.
             if self.clock.now() >= errand.deadline {
                 return Failure::Locked(Box::new(lock)).into();
             }
-            match (self.newest_view)() {
-                Some(view) if self.is_closed(&view, &request.key, &request.operation, errand) => {
-                    return without_replicas(request.n, Outcome::NotApplied).into();
-                }
-                Some(view) => (answered, request) = self.try_register(request, view, errand.trace.clone()).await,
-                None => return Failure::Busy.into(),
+
+            let Some(view) = (self.newest_view)() else { return Failure::Busy.into() };
+            if self.is_closed_by_loss(&view, &request.key, &request.operation, errand) {
+                return without_replicas(request.n, Outcome::NotApplied).into();
             }
+            (answered, request) = self.try_register(request, view, errand.trace.clone()).await;
         }
+
         answered
     }
 
-    /// The time by which the age of an intent is judged, in µs since 1970. Clocks differ. At first the slowest one counts, so that
-    /// no healthy transaction is aborted. Once the request has waited as long as any transaction may take, the fastest one does.
+    /// The time against which the age of an intent is measured, in µs since 1970.
+    ///
+    /// The clocks of the nodes differ. At first the slowest one counts, so that no healthy transaction is aborted. Once
+    /// the request has waited as long as any transaction may take, the fastest one does.
     fn time_for_ages(&self, errand: &Errand) -> u64 {
         let clock = self.local.store().clock();
-        if self.clock.now() >= errand.began + self.patience() { clock.fastest_us() } else { clock.slowest_us() }
+        let has_waited_long = self.clock.now() >= errand.began + self.patience();
+
+        if has_waited_long { clock.fastest_us() } else { clock.slowest_us() }
     }
 
     /// Resolves the intent that was met at this key, as far as its primary allows. Never returns [`Progress::Ask`].
     pub(crate) async fn resolve(self: &Arc<Self>, key: &Key, lock: &Lock, manner: Manner, errand: &Errand) -> Progress {
         let (mut resolution, mut progress) = Resolution::start(key, lock, manner);
         while let Progress::Ask(calls) = progress {
-            let mut replies = Vec::new();
             let sizes = self.local_sizes(calls.iter().map(|call| &call.key));
+
+            let mut replies = Vec::new();
             for chunk in sizes.chunks(calls, |call| &call.key) {
-                replies.extend(join_all(chunk.into_iter().map(|call| self.call(call, errand))).await);
-                // One failure decides the step.
+                let calls = chunk.into_iter().map(|call| self.call(call, errand));
+                replies.extend(join_all(calls).await);
+
+                // One failure decides the step, so the remaining calls are not needed.
                 if replies.iter().any(Result::is_err) {
                     break;
                 }
             }
+
             progress = resolution.on_replies(&replies);
         }
+
         let is_resolved = matches!(progress, Progress::Resolved);
         if is_resolved {
             reached("intents resolved");
@@ -172,6 +214,7 @@ impl Driver {
             status.aborts += u64::from(resolution.has_aborted());
             status.resolved += u64::from(is_resolved);
         });
+
         progress
     }
 
@@ -183,43 +226,74 @@ impl Driver {
         }
     }
 
-    /// The request for a call. If the bucket alone tells its reply, that is the error.
+    /// Builds the request for a call. If the state of the bucket already determines the call's reply, no request is
+    /// needed, and that reply is returned as the error.
     fn request_for(&self, call: Call, errand: &Errand) -> Result<(RegisterRequest, Arc<View>), Box<Reply>> {
         let Call { key, operation, generation, was_attempted, .. } = call;
-        let (view, bucket) =
-            ((self.newest_view)().ok_or_else(|| Box::new(Err(Failure::Busy)))?, self.buckets.get(key.bucket()));
+        let Some(view) = (self.newest_view)() else { return Err(Box::new(Err(Failure::Busy))) };
+        let bucket = self.buckets.get(key.bucket());
         let generation = generation.unwrap_or(bucket.state.generation);
-        // A bucket gets another mode only while it has no intents. The receipt of a commit has gone with the generation.
+
+        // A bucket changes its mode only while it has no intents, so an intent of an earlier generation is gone. The
+        // receipt of a commit has gone with it, so the outcome of an earlier attempt cannot be known.
         if generation < bucket.state.generation {
-            let gone = RegisterAnswer::Intent(IntentAnswer::Gone);
-            return Err(Box::new(if was_attempted { Err(Failure::OutcomeForgotten) } else { Ok(gone) }));
+            let reply = if was_attempted {
+                Err(Failure::OutcomeForgotten)
+            } else {
+                Ok(RegisterAnswer::Intent(IntentAnswer::Gone))
+            };
+            return Err(Box::new(reply));
         }
-        // A node that does not know the generation yet would ask other replicas, and miss the intent.
-        let is_unknown = generation > bucket.state.generation || !bucket.is_linearizable();
-        if is_unknown || self.is_closed(&view, &key, &operation, errand) {
+
+        // A node that does not know the generation yet would ask the wrong replicas, and miss the intent.
+        let is_generation_unknown = generation > bucket.state.generation || !bucket.is_linearizable();
+        if is_generation_unknown || self.is_closed_by_loss(&view, &key, &operation, errand) {
             return Err(Box::new(Err(without_replicas(bucket.n, Outcome::NotApplied))));
         }
-        let (n, is_leased, deadline) = (bucket.n, bucket.lease_reads, errand.deadline);
-        let origin = Origin::Client { write_id: NonZeroU64::MIN };
-        Ok((RegisterRequest { key, n, operation, reached: 0, was_attempted, is_leased, deadline, origin }, view))
+
+        let request = RegisterRequest {
+            key,
+            n: bucket.n,
+            operation,
+            reached: 0,
+            was_attempted,
+            is_leased: bucket.lease_reads,
+            deadline: errand.deadline,
+            origin: Origin::Client { write_id: NonZeroU64::MIN },
+        };
+        Ok((request, view))
     }
 
-    /// Whether a loss has closed the bucket for this operation. A primary that such a bucket lacks may have committed. But an intent
-    /// that is still there can be finished, so that a transaction does not hold its keys in other buckets.
-    fn is_closed(&self, view: &View, key: &Key, operation: &Operation, errand: &Errand) -> bool {
+    /// Whether the operation must be refused because its bucket is lost. A primary that is missing from such a bucket
+    /// may have committed.
+    fn is_closed_by_loss(&self, view: &View, key: &Key, operation: &Operation, errand: &Errand) -> bool {
+        if mutant("serves lost registers") {
+            return false;
+        }
+
+        let is_lost = self.buckets.get(key.bucket()).is_lost(view.topology());
+        if !is_lost || errand.caller != Caller::Client {
+            return false;
+        }
+
+        // An intent that is still there can be finished, so that its transaction does not hold keys in other buckets.
         let only_finishes = matches!(operation, Operation::Resolve(step) if !matches!(step.action, Action::Commit(_)));
-        let is_lost = self.buckets.get(key.bucket()).is_lost(view.topology()) && !mutant("serves lost registers");
-        is_lost && errand.caller == Caller::Client && !only_finishes
+        !only_finishes
     }
 
-    /// See [`Waiter::patience`].
+    /// How long a transaction may be undecided before others abort it. See [`Waiter::patience`].
     pub(crate) fn patience(&self) -> Duration {
         let Some(view) = (self.newest_view)() else { return Waiter::patience(Duration::ZERO, Duration::ZERO) };
-        let farthest = view.topology().members().iter().map(|member| view.distance(member.id)).max();
+        let longest_round_trip = view.topology().members().iter().map(|member| view.distance(member.id)).max();
 
-        // The other keys of a transaction are not known here. They may have any replicas, and the lowest N can spare the fewest.
+        // The other keys of a transaction are not known here, so they may have any replicas. The bucket with the lowest
+        // N can do without the fewest slow replicas.
         let lowest_n = self.buckets.register_factors().into_iter().find(|n| n.get() > 1);
-        let pace = lowest_n.map_or_else(|| self.replicas.pace(), |n| self.pace_of_majorities(&view, n));
-        Waiter::patience(farthest.unwrap_or_default(), pace)
+        let pace = match lowest_n {
+            Some(n) => self.pace_of_majorities(&view, n),
+            None => self.replicas.pace(),
+        };
+
+        Waiter::patience(longest_round_trip.unwrap_or_default(), pace)
     }
 }

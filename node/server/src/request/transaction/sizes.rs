@@ -1,7 +1,11 @@
-//! The stored values that a transaction touches: their sizes, their memory, and how many are written at a time.
+//! Estimates the sizes of the rows that a transaction touches. They determine how much memory the transaction reserves,
+//! and how many rows it writes at a time.
 //!
-//! Each step on a locked key replicates its whole row. Too many large rows at once overflow the queues to the other
-//! replicas. The leader then starts an election and sends them all again, so the work grows much faster than the number of keys.
+//! Each step on a locked key replicates the key's whole row. Too many large rows at once overflow the queues to the
+//! other replicas. The leader then starts an election and sends them all again, so the work grows much faster than the
+//! number of keys. A step is therefore split into *chunks*, whose rows fit into a *window* of a fixed number of bytes.
+//!
+//! This node knows only the sizes of rows of which it is a replica. It takes the others to be of the mean known size.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +21,8 @@ use super::{Caller, Errand};
 use crate::base::budget::{Budget, Reservation};
 use crate::request::drive::Driver;
 
-/// How many keys of unknown size are measured on this node's disk. If more than that remain, a write also reads as many.
+/// How many keys of unknown size are measured on this node's disk. If more than this many remain unknown, a transaction
+/// that writes also reads up to this many from their replicas.
 const SAMPLE_KEYS: usize = 8;
 /// The window for resolving the intents of another coordinator.
 const RESOLVING_WINDOW_BYTES: usize = 2 << 20;
@@ -26,9 +31,11 @@ const BYTES_PER_SECOND_MIN: f64 = 4e6;
 /// The maximum of [`Sizes::time_to_write`]. A dead coordinator must not hold keys for long.
 const TIME_TO_WRITE_MAX: Duration = Duration::from_secs(30);
 
-/// The size of each key's row in bytes, if it is known.
+/// What is known of the sizes of a transaction's rows.
 pub(crate) struct Sizes {
+    /// The size of each key's row in bytes, if it is known.
     rows: BTreeMap<Key, Option<usize>>,
+    /// How many bytes of rows may be written at a time.
     window: usize,
 }
 
@@ -41,12 +48,13 @@ impl Sizes {
         self.rows.values().flatten().sum()
     }
 
-    /// Stands for the unknown sizes.
+    /// The mean of the known sizes, which stands in for each unknown size.
     fn mean(&self) -> usize {
-        self.known_bytes() / self.rows.values().flatten().count().max(1)
+        let known_rows = self.rows.values().flatten().count();
+        self.known_bytes() / known_rows.max(1)
     }
 
-    fn total(&self) -> usize {
+    fn estimated_total(&self) -> usize {
         self.mean() * self.rows.len()
     }
 
@@ -54,22 +62,23 @@ impl Sizes {
         self.unknown().next().is_none()
     }
 
-    /// Learns from the reply to a read.
+    /// Records the size of a row from the reply to a read.
     pub(super) fn note(&mut self, key: Key, reply: &Reply) {
         if let Ok(RegisterAnswer::Read(read)) = reply {
             self.rows.insert(key, Some(read.object.values_bytes()));
         }
     }
 
-    /// The memory for holding all values.
+    /// The memory for holding all values, with a margin for the rows of unknown size.
     pub(super) fn bytes_to_read(&self, budget: &Budget) -> usize {
         let margin = self.window.min(self.unknown().count() * budget.unknown_value_bytes());
-        READ_BYTES_MAX.min(self.total() + margin)
+        READ_BYTES_MAX.min(self.estimated_total() + margin)
     }
 
     /// The memory for writing the largest [chunk](Self::chunks).
     fn bytes_to_write(&self) -> usize {
-        Budget::WRITE_COPIES * self.total().min(self.window).max(self.largest())
+        let full_chunk = self.estimated_total().min(self.window);
+        Budget::WRITE_COPIES * full_chunk.max(self.largest())
     }
 
     /// How many of the rows fit into the window, whichever they are. At least 1.
@@ -83,94 +92,119 @@ impl Sizes {
 
     /// How much longer than with small rows a healthy coordinator may need.
     pub(crate) fn time_to_write(&self) -> Duration {
-        let later_bytes = self.total().saturating_sub(self.window);
-        TIME_TO_WRITE_MAX.min(Duration::from_secs_f64(later_bytes as f64 / BYTES_PER_SECOND_MIN))
+        let bytes_after_first_chunk = self.estimated_total().saturating_sub(self.window);
+        let seconds = bytes_after_first_chunk as f64 / BYTES_PER_SECOND_MIN;
+        TIME_TO_WRITE_MAX.min(Duration::from_secs_f64(seconds))
     }
 
-    /// Splits work on keys, in its order, into chunks whose rows fit into the window. A larger row is alone.
+    /// Splits work on keys into chunks whose rows fit into the window, and keeps its order. A row that is larger than
+    /// the window is a chunk of its own.
     pub(crate) fn chunks<T>(&self, items: Vec<T>, key_of: impl Fn(&T) -> &Key) -> Vec<Vec<T>> {
         let mean = self.mean();
         let mut chunks = Vec::<Vec<T>>::new();
-        let mut filled = 0;
+        let mut last_chunk_bytes = 0;
+
         for item in items {
             let bytes = self.rows.get(key_of(&item)).copied().flatten().unwrap_or(mean);
-            filled += bytes;
-            match chunks.last_mut() {
-                Some(chunk) if filled <= self.window => chunk.push(item),
-                _ => {
-                    chunks.push(vec![item]);
-                    filled = bytes;
-                }
+
+            if last_chunk_bytes + bytes <= self.window
+                && let Some(last_chunk) = chunks.last_mut()
+            {
+                last_chunk.push(item);
+                last_chunk_bytes += bytes;
+            } else {
+                chunks.push(vec![item]);
+                last_chunk_bytes = bytes;
             }
         }
+
         chunks
     }
 }
 
 impl Driver {
+    /// The size of a key's row, if this node is a replica and knows the size without the disk.
     /// See [`Service::stored_bytes`](crate::Service::stored_bytes).
     pub(crate) fn stored_bytes(&self, key: &Key) -> Option<usize> {
         if self.has_replica(key) { self.local.store().size(key, IoMode::NonBlocking) } else { None }
     }
 
-    /// See [`Service::measure`](crate::Service::measure).
+    /// Like `stored_bytes`, but asks the disk if need be. See [`Service::measure`](crate::Service::measure).
     pub(crate) async fn measure(&self, key: &Key) -> Option<usize> {
-        // Other replicas carry out the request if this disk is sick, so it must not wait for that disk.
-        let is_healthy = || (self.newest_view)().is_some_and(|view| view.can_write());
-        match self.stored_bytes(key) {
-            None if self.has_replica(key) && is_healthy() => self.local.size_on_disk(key.clone()).await,
-            known => known,
+        if let Some(bytes) = self.stored_bytes(key) {
+            return Some(bytes);
         }
+        if !self.has_replica(key) {
+            return None;
+        }
+
+        // If this disk is sick, other replicas carry out the request, so the request must not wait for this disk.
+        let is_healthy = (self.newest_view)().is_some_and(|view| view.can_write());
+        if !is_healthy {
+            return None;
+        }
+
+        self.local.size_on_disk(key.clone()).await
     }
 
+    /// Whether this node is a replica of the key.
     fn has_replica(&self, key: &Key) -> bool {
         let Some(view) = (self.newest_view)() else { return false };
         let n = view.replication(key.bucket(), self.buckets.get(key.bucket()).first_n());
         view.replicas(key.token(), n).contains(&view.this())
     }
 
-    /// What this node's own replicas tell without the disk.
+    /// The sizes of these keys, as far as this node knows them without the disk.
     pub(crate) fn local_sizes<'a>(&self, keys: impl Iterator<Item = &'a Key>) -> Sizes {
-        Sizes { rows: keys.map(|key| (key.clone(), self.stored_bytes(key))).collect(), window: RESOLVING_WINDOW_BYTES }
+        let rows = keys.map(|key| (key.clone(), self.stored_bytes(key))).collect();
+        Sizes { rows, window: RESOLVING_WINDOW_BYTES }
     }
 
-    /// Reserves the memory of a transaction before it has any intent. `None` if there is no room in time.
+    /// Estimates the sizes of a transaction's rows and reserves its memory, before it has locked any key. Returns
+    /// `None` if there is no room in time.
     pub(super) async fn reserve(self: &Arc<Self>, request: &TransactionRequest, memory: &Reservation) -> Option<Sizes> {
         let mut sizes = self.local_sizes(request.lines.iter().map(|line| &line.key));
         sizes.window = memory.budget().window();
+
         let on_disk = Vec::from_iter(sizes.unknown().filter(|key| self.has_replica(key)).take(SAMPLE_KEYS).cloned());
         let measured = join_all(on_disk.iter().map(|key| self.measure(key))).await;
         sizes.rows.extend(on_disk.into_iter().zip(measured));
-        if request.lines.iter().all(Line::reads) {
-            let bytes = sizes.bytes_to_read(memory.budget());
-            return self.resize_in_time(memory, bytes, request.deadline).await.then_some(sizes);
-        }
-        if sizes.unknown().count() > SAMPLE_KEYS {
+
+        let only_reads = request.lines.iter().all(Line::reads);
+        if !only_reads && sizes.unknown().count() > SAMPLE_KEYS {
+            // The values that the sample reads need memory too.
             if !self.resize_in_time(memory, sizes.window, request.deadline).await {
                 return None;
             }
             self.sample(&mut sizes, request.deadline).await;
         }
-        self.resize_in_time(memory, sizes.bytes_to_write(), request.deadline).await.then_some(sizes)
+
+        let bytes = if only_reads { sizes.bytes_to_read(memory.budget()) } else { sizes.bytes_to_write() };
+        let has_room = self.resize_in_time(memory, bytes, request.deadline).await;
+        if has_room { Some(sizes) } else { None }
     }
 
-    /// Waits for half of the remaining time at most, so that the transaction can still finish.
+    /// Resizes a reservation, and returns whether there was room. It waits for at most half of the remaining time, so
+    /// that the transaction can still finish.
     pub(super) async fn resize_in_time(&self, memory: &Reservation, bytes: usize, deadline: Now) -> bool {
-        memory.resize(bytes, deadline.saturating_sub(self.clock.now()) / 2).await
+        let time_left = deadline.saturating_sub(self.clock.now());
+        memory.resize(bytes, time_left / 2).await
     }
 
-    /// Reads some keys of unknown size. A failure is left for the transaction itself to meet and report.
+    /// Reads some evenly spaced keys of unknown size, in at most a quarter of the remaining time. Failures are ignored,
+    /// and left for the transaction itself to meet and report.
     async fn sample(self: &Arc<Self>, sizes: &mut Sizes, deadline: Now) {
         let now = self.clock.now();
-        let errand = Errand {
-            began: now,
-            deadline: now + deadline.saturating_sub(now) / 4,
-            trace: None,
-            caller: Caller::Client,
-        };
-        let keys = Vec::from_iter(sizes.unknown().step_by(sizes.unknown().count().div_ceil(SAMPLE_KEYS)).cloned());
+        let time_left = deadline.saturating_sub(now);
+        let errand = Errand { began: now, deadline: now + time_left / 4, trace: None, caller: Caller::Client };
+
+        let spacing = sizes.unknown().count().div_ceil(SAMPLE_KEYS);
+        let keys = Vec::from_iter(sizes.unknown().step_by(spacing).cloned());
         let replies = join_all(keys.iter().map(|key| self.call(Call::read(key), &errand))).await;
-        keys.into_iter().zip(&replies).for_each(|(key, reply)| sizes.note(key, reply));
+
+        for (key, reply) in keys.into_iter().zip(&replies) {
+            sizes.note(key, reply);
+        }
     }
 }
 
