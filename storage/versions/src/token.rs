@@ -1,4 +1,12 @@
 //! Context tokens: the opaque form in which clients hold a causal context. Byte table: `docs/internals/formats.md`.
+//!
+//! A node *seals* a context into a token for the `Rondo-Context` header of a response, and *opens* the token when a
+//! later write brings it back. A write replaces the versions that its context covers, so tokens are authenticated and
+//! tied to their key.
+//!
+//! A token can carry extra bytes beside the context, which this file does not interpret. For a document they are its
+//! *seen fields*: hashes of the values that the client has read. For any other object they are cited receipts. The code
+//! calls both `seen_fields`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -23,13 +31,14 @@ pub enum TokenError {
 
 /// The format of a token with only a context.
 const VERSION: u8 = 1;
-/// The format in which the [sight](super::Object::seen_fields) of a document, or the [citations](super::Object::citations) of
-/// another object, precede the context, with their length.
+/// The format in which the context is preceded by the length and the bytes of a document's
+/// [seen fields](super::Object::seen_fields), or of another object's [citations](super::Object::citations).
 const VERSION_WITH_SEEN_FIELDS: u8 = 2;
 const KEY_HASH_BYTES: usize = 8;
 /// Room for a token with a few ranges. A longer one makes its buffer grow.
 const USUAL_BYTES: usize = 128;
 const MAC_BYTES: usize = 16;
+/// The format version and the hash of the key.
 const HEAD_BYTES: usize = 1 + KEY_HASH_BYTES;
 /// The number of bytes in 4,096 characters of base64.
 const BYTES_MAX: usize = ContextTokens::CHARS_MAX / 4 * 3;
@@ -46,20 +55,24 @@ pub struct ContextTokens {
     /// The key that hashes row keys. It differs from `secret`, so that no row key can be chosen whose hash
     /// authenticates a token.
     key_secret: [u8; 32],
-    /// Of another secret, whose tokens are accepted as well.
+    /// The keys of another cluster secret, whose tokens are accepted as well.
     other: Option<Box<Self>>,
 }
 
-/// The context and the sight in the authenticated part of a token.
-fn content(signed: &[u8]) -> Option<(CausalContext, &[u8])> {
+/// Decodes the context and the seen fields from the authenticated part of a token.
+fn decode_content(signed: &[u8]) -> Option<(CausalContext, &[u8])> {
     let (head, rest) = signed.split_first_chunk::<HEAD_BYTES>()?;
+
     let mut reader = Reader::new(rest);
     let seen_fields = match head[0] {
         VERSION => &[][..],
         VERSION_WITH_SEEN_FIELDS => reader.sized().ok()?,
         _ => return None,
     };
-    Some((CausalContext::decode(&rest[rest.len() - reader.remaining()..]).ok()?, seen_fields))
+
+    let context_start = rest.len() - reader.remaining();
+    let context = CausalContext::decode(&rest[context_start..]).ok()?;
+    Some((context, seen_fields))
 }
 
 impl ContextTokens {
@@ -93,23 +106,29 @@ impl ContextTokens {
         if !context.fits() {
             return self.seal(key, &context.clone().fitted([]));
         }
-        self.sealed(key, context, &[])
+        self.encode_and_sign(key, context, &[])
     }
 
-    /// Like [`seal`](Self::seal), with the [sight](super::Object::seen_fields) of a document if there is room for both.
+    /// Like [`seal`](Self::seal), with the [seen fields](super::Object::seen_fields) of a document if there is room for
+    /// both.
     pub fn seal_with_seen_fields(&self, key: &Key, context: &CausalContext, seen_fields: &[u8]) -> String {
-        let fits = context.encoded_len() + size_of::<u16>() + seen_fields.len() <= Self::CONTEXT_BYTES_MAX;
-        if fits { self.sealed(key, context, seen_fields) } else { self.seal(key, context) }
+        let length_prefix_bytes = size_of::<u16>();
+        let fits = context.encoded_len() + length_prefix_bytes + seen_fields.len() <= Self::CONTEXT_BYTES_MAX;
+        if fits { self.encode_and_sign(key, context, seen_fields) } else { self.seal(key, context) }
     }
 
-    fn sealed(&self, key: &Key, context: &CausalContext, seen_fields: &[u8]) -> String {
+    /// Makes a token from content that is known to fit.
+    fn encode_and_sign(&self, key: &Key, context: &CausalContext, seen_fields: &[u8]) -> String {
+        let version = if seen_fields.is_empty() { VERSION } else { VERSION_WITH_SEEN_FIELDS };
+
         let mut bytes = Vec::with_capacity(USUAL_BYTES + seen_fields.len());
-        bytes.push(if seen_fields.is_empty() { VERSION } else { VERSION_WITH_SEEN_FIELDS });
+        bytes.push(version);
         bytes.extend_from_slice(&self.key_hash(key));
         if !seen_fields.is_empty() {
             bytes.put_sized(seen_fields);
         }
         context.encode_into(&mut bytes);
+
         let mac = self.mac(&bytes);
         bytes.extend_from_slice(&mac);
         URL_SAFE_NO_PAD.encode(bytes)
@@ -120,47 +139,62 @@ impl ContextTokens {
         self.open_with_seen_fields(key, token).map(|(context, _)| context)
     }
 
-    /// Like [`open`](Self::open). Also returns the sight, which is empty if the token has none.
+    /// Like [`open`](Self::open). Also returns the seen fields, which are empty if the token has none.
     pub fn open_with_seen_fields(&self, key: &Key, token: &str) -> Result<(CausalContext, Bytes), TokenError> {
-        match (self.open_own(key, token), &self.other) {
-            (Err(TokenError::Forged), Some(other)) => other.open_with_seen_fields(key, token),
-            (opened, _) => opened,
+        let opened = self.open_own(key, token);
+
+        // A token that this secret does not authenticate may have been made with the other one.
+        if let Err(TokenError::Forged) = opened
+            && let Some(other) = &self.other
+        {
+            return other.open_with_seen_fields(key, token);
         }
+        opened
     }
 
+    /// Opens a token with this secret alone.
     fn open_own(&self, key: &Key, token: &str) -> Result<(CausalContext, Bytes), TokenError> {
         if token.len() > Self::CHARS_MAX {
             return Err(TokenError::TooLong);
         }
+
         let mut buffer = [0; BYTES_MAX];
         let len = URL_SAFE_NO_PAD.decode_slice(token, &mut buffer).map_err(|_| TokenError::Forged)?;
         let (signed, mac) = buffer[..len].split_last_chunk::<MAC_BYTES>().ok_or(TokenError::Forged)?;
-        if !bool::from(self.mac(signed).ct_eq(mac)) {
+
+        let is_authentic = bool::from(self.mac(signed).ct_eq(mac));
+        if !is_authentic {
             return Err(TokenError::Forged);
         }
-        let (context, seen_fields) = content(signed).ok_or(TokenError::Forged)?;
-        if signed[1..HEAD_BYTES] != self.key_hash(key) {
+
+        let (context, seen_fields) = decode_content(signed).ok_or(TokenError::Forged)?;
+        let key_hash = &signed[1..HEAD_BYTES];
+        if *key_hash != self.key_hash(key) {
             return Err(TokenError::Foreign);
         }
         Ok((context, Bytes::copy_from_slice(seen_fields)))
     }
 
-    /// Decodes a token without the secret, and so without any check. Only for a program that has just got it from a node.
+    /// Decodes a token without the secret, and so without any check. Only for a program that has just got it from a
+    /// node.
     pub fn peek(token: &str) -> Option<CausalContext> {
         let bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
-        content(bytes.split_last_chunk::<MAC_BYTES>()?.0).map(|(context, _)| context)
+        let (signed, _mac) = bytes.split_last_chunk::<MAC_BYTES>()?;
+        let (context, _seen_fields) = decode_content(signed)?;
+        Some(context)
     }
 
     fn key_hash(&self, key: &Key) -> [u8; KEY_HASH_BYTES] {
-        first(blake3::keyed_hash(&self.key_secret, key.row()))
+        truncated(blake3::keyed_hash(&self.key_secret, key.row()))
     }
 
     fn mac(&self, signed: &[u8]) -> [u8; MAC_BYTES] {
-        first(blake3::keyed_hash(&self.secret, signed))
+        truncated(blake3::keyed_hash(&self.secret, signed))
     }
 }
 
-fn first<const N: usize>(hash: blake3::Hash) -> [u8; N] {
+/// The first `N` bytes of a hash.
+fn truncated<const N: usize>(hash: blake3::Hash) -> [u8; N] {
     *hash.as_bytes().first_chunk().expect("N is at most 32, the length of the hash")
 }
 
