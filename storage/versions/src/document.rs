@@ -1,34 +1,41 @@
-//! Documents: JSON that merges by itself (docs/start/documents.md, docs/decisions/0070-documents.md).
+//! Documents: JSON values whose concurrent changes merge (docs/start/documents.md, docs/decisions/0070-documents.md).
 //!
-//! A document is an [`Object`] whose versions are entries: a dot, a path and a value. They merge by the rule of siblings,
-//! which makes them an observed-remove map (Shapiro et al., "A comprehensive study of CRDTs", 2011).
+//! A document is an [`Object`] that stores *entries* instead of whole versions. An entry is one small part of a write,
+//! such as "the write with this dot sets `/price` to 3". Entries merge by the same rule as siblings: one stays unless
+//! the other copy has seen it and no longer has it. That makes a document an observed-remove map (Shapiro et al., "A
+//! comprehensive study of CRDTs", 2011).
 //!
-//! - **D1** A write replaces only entries that its client has seen: at its paths, below them, and plain values above them.
+//! The rest of Rondo sees a document as an object with a single sibling, which this file derives from the entries. The
+//! sibling's value is empty until [`Object::render`] is called.
+//!
+//! To follow a write, start at `document/write.rs`. A read is in `document/shown.rs`, and a merge in
+//! `document/merge.rs`. All of them keep these rules:
+//!
+//! - **D1** A write replaces only entries that its client has seen: at its paths, below them, and plain values above
+//!   them.
 //! - **D2** Every increment counts once, until a write that has seen it sets or removes the counter.
 //! - **D3** A PUT with a context does not write what its client has left unchanged.
 //! - **D4** A document has one TTL. Expiry only hides it, and a key that is made anew inherits nothing.
 //! - **D5** If a PUT changes an object that another write removes, the object is whole or gone.
 //!
-//! Other code sees a document as an object with one sibling, which follows from the entries. Its value is empty until
-//! [`Object::render`] is called.
-//!
 //! # Words
 //!
-//! The code of documents uses these words beside those of `docs/reference/glossary.md`. In its examples, Ann and Bob are clients.
+//! The document code uses these words in addition to those in `docs/reference/glossary.md`. In its examples, Ann and
+//! Bob are clients.
 //!
 //! | word | meaning | file |
 //! |---|---|---|
 //! | **entry** | A part of one write: a path, a kind, a dot and data. It never changes. | `entries.rs` |
-//! | **field** | An entry of which readers get something: an object, a value or a tally. | `entries.rs` |
+//! | **field** | An entry that contributes to the JSON: an object, a value or a tally. | `entries.rs` |
 //! | **mark** | An entry that only records what a write has done, such as the removal of an object. | `entries.rs` |
 //! | **node**, **leaf** | What readers get at one path. A leaf is a value or an empty object. | `shown.rs` |
-//! | **rival** | A concurrent value at the same path. Readers get one of them, and the others are conflicts. | `shown.rs` |
+//! | **conflict** | Of the concurrent values at one path, readers get one. The others are conflicts. | `shown.rs` |
 //! | **author** | The storage instance that carries out a write. | `author.rs` |
 //! | **footing** | What the author can rely on in the other replicas: their cluster version, and what they have seen. | `author.rs` |
-//! | **exact** | Written in the form of cluster version 8 or later, in which a write is refused rather than guessed. | `author.rs` |
+//! | **exact** | Written in the form of cluster version 8 or later, in which an ambiguous write is refused. | `author.rs` |
 //! | **draft** | A document while a write changes it. | `draft.rs` |
 //! | **behind** | The author lacks writes that the client has seen. | `draft.rs` |
-//! | **sight** | What a client has seen beyond its context: hashes of the values, and the totals of the counters. It is part of the token. | `seen_fields.rs` |
+//! | **seen fields** | Hashes of the values that a client has read, and the totals of the counters. They are part of its context token. | `seen_fields.rs` |
 //! | **intact** | A stored field that the client has seen, and that no write has changed since. | `draft/save.rs` |
 //! | **save** | A PUT with a context. It is **partial** if it leaves some values unchanged, and so writes only the others. | `draft/save.rs` |
 //! | **torn** | An object of which a removal would leave only a **fragment**: what a concurrent partial PUT has written. | `merge.rs` |
@@ -36,7 +43,7 @@
 //! | **life** | The writes from the creation of a document to its expiry. Readers get only the last life; the others have **ended**. | `life.rs` |
 //! | **span** | When a life began and when it expires, according to one head. | `head.rs` |
 //! | **lineage** | The part of a head that names the writes of its life. Heads from before cluster version 8 have none. | `head.rs` |
-//! | **TTL mark** | The entry that keeps a TTL in force. A write that sets another one, or deletes the document, removes it. | `entries.rs` |
+//! | **TTL mark** | The entry that keeps a TTL in force. A write that sets another TTL, or deletes the document, removes it. | `entries.rs` |
 //! | **orphan** | A head whose TTL mark a concurrent write has removed. It counts as having created the document. | `head.rs` |
 //! | **trace** | The part of a receipt that says how much its attempt has written. | `duplicates.rs` |
 //! | **run** | The increments that one storage instance has added to one tally. | `counter.rs` |
@@ -59,6 +66,7 @@ mod path;
 mod seen_fields;
 mod shown;
 mod spelling;
+mod stored_values;
 mod write;
 
 use std::borrow::Cow;
@@ -80,20 +88,23 @@ pub use shown::Conflicts;
 use super::wire::{Length, Reader, Sink};
 use super::{ActorId, CausalContext, Dot, EnvelopeError, Metadata, Object, Sibling, envelope};
 use entries::{Entries, Entry, Kind};
+use head::Head;
 use json_patch::{OPERATIONS_MAX, PARTS_MAX};
 use life::Life;
-use seen_fields::Room;
+use seen_fields::HashBudget;
 
 /// The maximum number of objects and arrays that enclose a value.
 pub const DEPTH_MAX: usize = 32;
 /// The maximum number of members in all objects together. An array counts as one value.
 pub const FIELDS_MAX: usize = 10_000;
-/// The maximum length of the names on the way to a value, in bytes, with one more for each name.
+/// The maximum total length of the names on the path to a value, in bytes. Each name counts one extra byte.
 pub const PATH_BYTES_MAX: usize = 1_024;
-/// Work on more JSON than this can take milliseconds. A thread that serves many clients leaves it to another one.
+/// Work on more JSON than this can take milliseconds. A thread that serves many clients hands it to another thread.
 pub const LARGE_JSON_BYTES: usize = 128 << 10;
 
 const JSON_TYPE: Bytes = Bytes::from_static(b"application/json");
+/// The dot of an entry that no write has stored, such as one that is parsed from a request or derived for a reader.
+const UNWRITTEN: Dot = Dot { actor: ActorId(0), counter: 0 };
 
 /// Why an edit was refused. Nothing was written.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
@@ -140,11 +151,11 @@ pub enum DocumentError {
     ContextTooOld,
 }
 
-/// What a replica holds of a document, without the context.
+/// The entries that a replica holds of a document. Their causal context is in the surrounding [`Object`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Document {
     entries: Entries,
-    /// Set in a summary, which has only the heads: the length of the JSON, or 0 if there is none.
+    /// Set only in a summary, which has no fields: the length of the JSON, or 0 if there is none.
     summarized: Option<u32>,
 }
 
@@ -153,48 +164,86 @@ impl Document {
         self.entries.iter().map(|entry| entry.dot)
     }
 
-    /// The one version that stands for the document. It has a value if the document has any field, expired or not.
+    /// Derives the one sibling that stands for the document, ignoring the `redundant` heads. `None` without entries.
     fn version(&self, life: &Life, redundant: &[Dot]) -> Option<Sibling> {
         let mut heads: Vec<_> = life.heads.iter().filter(|head| !redundant.contains(&head.dot)).collect();
         heads.sort_unstable_by_key(|head| (head.is_deletion, head.dot));
-        let head = heads.iter().max_by_key(|head| (head.dot.counter, head.dot.actor));
-        let last = head.map(|head| head.dot).or_else(|| self.dots().next())?;
-        let value = match self.summarized {
-            Some(length) => (length > 0).then(|| Bytes::copy_from_slice(&length.to_le_bytes())),
-            None => self.entries.iter().any(|entry| life.shows(&entry)).then(Bytes::new),
+
+        let mut metadata = Metadata::default();
+        let latest_head = heads.iter().max_by_key(|head| (head.dot.counter, head.dot.actor));
+        let latest_dot = match latest_head {
+            Some(head) => {
+                metadata.modified_us = head.modified_us;
+                metadata.write_id = head.write_id;
+                head.dot
+            }
+            None => self.dots().next()?,
         };
-        let (modified_us, write_id) = head.map_or((0, 0), |head| (head.modified_us, head.write_id));
-        let mut metadata = Metadata { modified_us, write_id, ..Metadata::default() };
+
+        let value = self.placeholder_value(life);
         if value.is_some() {
             let at_root = self.entries.iter().take_while(|entry| entry.path.is_empty());
             let user = at_root.filter(|entry| entry.kind == Kind::Meta && life.has(entry)).max_by_key(Entry::rank);
             metadata.user = user.and_then(|entry| envelope::decode_user(entry.data).ok()).unwrap_or_default();
-            (metadata.content_type, metadata.expires_us) = (JSON_TYPE, life.span.expires_us);
+            metadata.content_type = JSON_TYPE;
+            metadata.expires_us = life.span.expires_us;
         } else if !life.heads.iter().any(|head| head.is_deletion) {
-            // The document has shrunk. Like a plain value that was dropped, it still tells a watch when it has expired.
+            // The document was not deleted: `shrink_document` has dropped its fields. Like a plain value that was
+            // dropped, it keeps its expiry time, so that a watch can still tell when it expired.
             metadata.expires_us = life.span.expires_us;
         }
-        // The heads determine the state, so their names make its ETag.
-        let others = heads.iter().filter(|head| head.dot != last).flat_map(|head| [head.dot.actor.0, head.dot.counter]);
-        let actor = others.fold(last.actor.0, |hash, part| xxh3_64_with_seed(&part.to_le_bytes(), hash));
-        Some(Sibling { dot: Dot { actor: ActorId(actor), ..last }, value, metadata })
+
+        Some(Sibling { dot: combined_dot(latest_dot, &heads), value, metadata })
     }
 
-    /// About the length of its encoding.
+    /// The sibling's value before rendering: empty, or the length of the JSON in a summary. It is `None` only if the
+    /// document has no field. Expired fields count.
+    fn placeholder_value(&self, life: &Life) -> Option<Bytes> {
+        match self.summarized {
+            Some(0) => None,
+            Some(length) => Some(Bytes::copy_from_slice(&length.to_le_bytes())),
+            None if self.entries.iter().any(|entry| life.shows(&entry)) => Some(Bytes::new()),
+            None => None,
+        }
+    }
+
+    /// An estimate of the encoded length.
     pub(crate) fn bytes_expected(&self) -> usize {
-        self.entries.bytes() + 12 * self.entries.len() + 32
+        const OVERHEAD_PER_ENTRY: usize = 12;
+        const FIXED_OVERHEAD: usize = 32;
+        self.entries.bytes() + OVERHEAD_PER_ENTRY * self.entries.len() + FIXED_OVERHEAD
     }
 
+    /// Encodes the document. The first number is 0 for a whole document, and the JSON's length plus one for a summary.
     pub(crate) fn put(&self, sink: &mut impl Sink, context: &CausalContext) {
-        sink.put_varint(self.summarized.map_or(0, |length| u64::from(length) + 1));
+        let summary_tag = match self.summarized {
+            Some(length) => u64::from(length) + 1,
+            None => 0,
+        };
+        sink.put_varint(summary_tag);
         self.entries.put(sink, context);
     }
 
+    /// Decodes what [`put`](Self::put) writes.
     pub(crate) fn read(reader: &mut Reader<'_>, context: &CausalContext) -> Result<Self, EnvelopeError> {
-        let summarized = reader.varint()?.checked_sub(1).map(u32::try_from).transpose();
-        let summarized = summarized.map_err(|_| EnvelopeError::Content("a length out of range"))?;
-        Ok(Self { entries: Entries::read(reader, context)?, summarized })
+        let summarized = match reader.varint()? {
+            0 => None,
+            tag => Some(u32::try_from(tag - 1).map_err(|_| EnvelopeError::Content("a length out of range"))?),
+        };
+        let entries = Entries::read(reader, context)?;
+        Ok(Self { entries, summarized })
     }
+}
+
+/// The dot of a document's sibling, from which its ETag is made. The heads determine the state of the document, so the
+/// dots of all other heads are hashed into the actor of the latest one.
+fn combined_dot(latest: Dot, heads: &[&Head]) -> Dot {
+    let mut hash = latest.actor.0;
+    for head in heads.iter().filter(|head| head.dot != latest) {
+        hash = xxh3_64_with_seed(&head.dot.actor.0.to_le_bytes(), hash);
+        hash = xxh3_64_with_seed(&head.dot.counter.to_le_bytes(), hash);
+    }
+    Dot { actor: ActorId(hash), ..latest }
 }
 
 impl Object {
@@ -203,46 +252,56 @@ impl Object {
         self.document.is_some()
     }
 
-    /// About the size of the object's encoding if it is a document, or else 0.
+    /// An estimate of the object's encoded size if it is a document, or else 0.
     pub fn document_bytes(&self) -> usize {
         self.document.as_deref().map_or(0, Document::bytes_expected)
     }
 
-    /// Gives the version of a document its JSON. Any other object stays as it is.
+    /// Builds the JSON of a document, and stores it as the value of its sibling. Any other object stays as it is.
     pub fn render(&mut self) {
-        let Some(document) = self.document.as_ref().filter(|document| document.summarized.is_none()) else { return };
-        if self.has_value() {
-            let mut json = Vec::with_capacity(document.entries.bytes());
-            shown::render(&shown::nodes(&self.entries().to_vec()), &mut json);
-            self.siblings[0].value = Some(json.into());
+        let Some(document) = &self.document else { return };
+        if document.summarized.is_some() || !self.has_value() {
+            return;
         }
+
+        let mut json = Vec::with_capacity(document.entries.bytes());
+        shown::render(&shown::nodes(&self.entries().to_vec()), &mut json);
+        self.siblings[0].value = Some(json.into());
     }
 
-    /// The values of a document that concurrent writes have left, and that it does not show.
+    /// The values that concurrent writes have left in a document, and that its JSON does not show.
     pub fn conflicts(&self) -> Conflicts {
         Conflicts::of(&shown::nodes(&self.entries().to_vec()))
     }
 
-    /// What a client that reads the document must send back beside its context `seen` (D3). Empty for a plain value.
+    /// Encodes what a client that reads this document has seen of its fields. The client sends that back with its
+    /// context `seen`, so that its PUT writes only what it has changed (D3). Empty for a plain value.
     pub fn seen_fields(&self, seen: &CausalContext) -> Vec<u8> {
         self.seen_fields_at(ClusterVersion::HIGHEST, seen)
     }
 
-    /// The [sight](Self::seen_fields) in the form that all members of a cluster with this version can read.
+    /// The [seen fields](Self::seen_fields) in the form that all members of a cluster with this version can read.
     pub fn seen_fields_at(&self, version: ClusterVersion, seen: &CausalContext) -> Vec<u8> {
-        let Some(shown) = self.siblings.first().filter(|_| self.is_document()) else { return Vec::new() };
-        let last_life = self.context_of_last_life().filter(|last| !last.covers(seen));
-        seen_fields::of_entries(
-            &self.entries().to_vec(),
-            last_life.as_ref(),
-            Room::beside(version, seen, &shown.metadata),
-        )
+        let Some(sibling) = self.document_sibling() else { return Vec::new() };
+
+        // The context of the last life is only needed if the client's context covers more than that.
+        let last_life = self.context_of_last_life().filter(|last_life| !last_life.covers(seen));
+        let budget = HashBudget::for_response(version, seen, &sibling.metadata);
+        seen_fields::of_entries(&self.entries().to_vec(), last_life.as_ref(), budget)
     }
 
-    /// The [sight](Self::seen_fields) for a client that gets a 404, if the object is a document that has expired.
+    /// The [seen fields](Self::seen_fields) for a client that gets a 404, if the object is a document that has expired.
     pub fn seen_fields_of_expiry(&self, now_us: u64) -> Option<Vec<u8>> {
-        let expired = self.siblings.first().filter(|version| self.is_document() && version.has_expired(now_us))?;
-        Some(seen_fields::of_expiry(expired.metadata.expires_us))
+        let sibling = self.document_sibling()?;
+        if !sibling.has_expired(now_us) {
+            return None;
+        }
+        Some(seen_fields::of_expiry(sibling.metadata.expires_us))
+    }
+
+    /// The sibling that stands for the document. `None` if the object is not a document.
+    fn document_sibling(&self) -> Option<&Sibling> {
+        if self.is_document() { self.siblings.first() } else { None }
     }
 
     /// The whole number that a document shows at this path, if any.
@@ -250,65 +309,45 @@ impl Object {
         shown::number_at(&self.entries().to_vec(), path).ok().flatten()
     }
 
-    /// For each pointer, every value that a document stores at its field, shown or not, and the sum of a counter there.
-    ///
-    /// `read` decides what a stored value has. It gets the number of a pointer, the part that this leads to, the value, and the
-    /// names that lead into it.
-    pub(crate) fn stored_at<'a>(
-        &'a self,
-        pointers: &[&[String]],
-        read: impl Fn(usize, Option<&'a [u8]>, &[u8], &[String]) -> Option<Cow<'a, [u8]>>,
-    ) -> Vec<Vec<Cow<'a, [u8]>>> {
-        let paths = Vec::from_iter(pointers.iter().map(|names| Path::new(names).ok()));
-        let meets =
-            |number: usize, entry: &Entry<'_>| paths[number].as_ref().is_some_and(|it| it.0.starts_with(entry.path));
-        let (entries, mut found) = (&self.as_document().entries, vec![Vec::new(); pointers.len()]);
-        for entry in entries.iter().filter(|entry| entry.kind.is_value()) {
-            // An array is one value, and the fields may be inside it.
-            let numbers = Vec::from_iter((0..pointers.len()).filter(|number| meets(*number, &entry)));
-            let inside = Vec::from_iter(numbers.iter().map(|it| &pointers[*it][path::steps(entry.path).count()..]));
-            if !inside.is_empty() {
-                let parts = select_each(entry.data, &inside).unwrap_or_default();
-                for ((number, names), part) in numbers.into_iter().zip(inside).zip(parts) {
-                    found[number].extend(part.ok().and_then(|part| read(number, part, entry.data, names)));
-                }
-            }
-        }
-        for (number, (values, path)) in found.iter_mut().zip(&paths).enumerate() {
-            let has_counter = entries.iter().any(|entry| entry.kind == Kind::Tally && meets(number, &entry));
-            let sum = path.as_ref().filter(|_| has_counter).and_then(|path| self.number_at(path));
-            values.extend(sum.map(|sum| sum.to_string().into_bytes().into()));
-            values.sort_unstable();
-            values.dedup();
-        }
-        found
-    }
-
-    /// Makes the object this document. Without entries it is an empty object.
+    /// Replaces the object's document, and derives its sibling again. Without entries, the object becomes empty.
     pub(crate) fn set_document(&mut self, document: Document) {
         debug_assert!(document.entries.iter().is_sorted_by(|one, next| one < next), "equal states have equal bytes");
+
         let life = Life::of(document.entries.iter());
-        self.set_only_version(document.version(&life, &self.redundant_heads(&document, &life)));
-        self.document = (!document.entries.is_empty()).then(|| Box::new(document));
+        let redundant = self.redundant_heads(&document, &life);
+        self.set_only_version(document.version(&life, &redundant));
+
+        self.document = if document.entries.is_empty() { None } else { Some(Box::new(document)) };
     }
 
     /// Keeps what listings and watches need of a document: its heads and TTL marks, and the length of the JSON.
     pub(crate) fn summarize_document(&mut self) {
-        let Some(document) = self.document.as_ref().filter(|document| document.summarized.is_none()) else { return };
-        let (mut length, redundant) =
-            (Length::default(), self.redundant_heads(document, &Life::of(document.entries.iter())));
-        shown::render(&shown::nodes(&self.entries().to_vec()), &mut length);
-        let entries = document.entries.iter().take_while(|entry| entry.kind.is_summarized());
-        let entries = entries.filter(|entry| !redundant.contains(&entry.dot)).collect();
-        self.set_document(Document { entries, summarized: Some(u32::try_from(length.0).unwrap_or(u32::MAX)) });
+        let Some(document) = &self.document else { return };
+        if document.summarized.is_some() {
+            return;
+        }
+
+        let mut json_length = Length::default();
+        shown::render(&shown::nodes(&self.entries().to_vec()), &mut json_length);
+        let json_length = u32::try_from(json_length.0).unwrap_or(u32::MAX);
+
+        let redundant = self.redundant_heads(document, &Life::of(document.entries.iter()));
+        let heads_and_marks = document.entries.iter().take_while(|entry| entry.kind.is_summarized());
+        let entries = heads_and_marks.filter(|entry| !redundant.contains(&entry.dot)).collect();
+
+        self.set_document(Document { entries, summarized: Some(json_length) });
     }
 
-    /// Leaves of a dead document only a tombstone: its heads and TTL marks. Returns whether it had more.
+    /// Reduces a deleted or expired document to a tombstone: its heads and TTL marks. Returns whether it had more.
     pub(crate) fn shrink_document(&mut self) -> bool {
-        let (held, has_expired) = (&self.as_document().entries, self.has_value());
-        // The head of a concurrent delete would make an expired document look deleted.
+        let held = &self.as_document().entries;
+        // The document is dead, so if it still has a value, it has expired.
+        let has_expired = self.has_value();
+
+        // The head of a concurrent delete would make an expired document look deleted, so it goes too.
         let stays = |entry: &Entry<'_>| entry.kind.is_summarized() && !(has_expired && entry.kind == Kind::Deletion);
         let entries: Entries = held.iter().filter(stays).collect();
+
         let has_shrunk = entries.len() < held.len();
         if has_shrunk {
             self.set_document(Document { entries, summarized: None });
@@ -316,36 +355,53 @@ impl Object {
         has_shrunk
     }
 
-    /// The context of a document without its earlier lives, if it has any. A reader has not seen them, and they may yet turn out
-    /// to have been renewed. It does have the removals since then: a PUT would otherwise take them for later than its read.
+    /// The context of a document without the writes of its expired predecessors. `None` if it has no predecessor.
+    ///
+    /// A reader has not seen those writes, and it may yet turn out that another replica has renewed them.
     pub(crate) fn context_of_last_life(&self) -> Option<CausalContext> {
         let entries = &self.document.as_ref()?.entries;
-        let life = Some(Life::of(entries.iter())).filter(|life| !life.ended.is_empty())?;
+        let life = Life::of(entries.iter());
+        if life.ended.is_empty() {
+            return None;
+        }
+
         let mut context = life.writes_in(&self.context);
+
+        // The context also covers the removals since the last expiry. Otherwise a PUT with this context would conclude
+        // that they happened after its client's read.
         let removals =
             entries.iter().filter(|entry| entry.kind == Kind::ObjectRemoved && !life.has_outlived(entry.dot));
-        let dots = life.heads.iter().map(|head| head.dot).chain(removals.map(|mark| mark.dot));
-        dots.filter(|dot| self.context.contains(*dot)).for_each(|dot| context.insert(dot));
+        let head_dots = life.heads.iter().map(|head| head.dot);
+        for dot in head_dots.chain(removals.map(|mark| mark.dot)) {
+            if self.context.contains(dot) {
+                context.insert(dot);
+            }
+        }
         Some(context)
     }
 
-    /// Whether a replica has written the document in the form of cluster version 8.
+    /// Whether any replica has written the document in the form of cluster version 8.
     pub(crate) fn has_lineage(&self) -> bool {
-        Life::of(self.as_document().entries.iter()).all_heads().any(|head| head.lineage.is_some())
+        let life = Life::of(self.as_document().entries.iter());
+        life.all_heads().any(|head| head.lineage.is_some())
     }
 
+    /// The object's document, or an empty one if the object is not a document.
     fn as_document(&self) -> &Document {
         static EMPTY: Document = Document { entries: Entries::EMPTY, summarized: None };
         self.document.as_deref().unwrap_or(&EMPTY)
     }
 
-    /// The entries for a reader.
+    /// The entries from which a reader's JSON is built.
     fn entries(&self) -> Cow<'_, Entries> {
-        self.counted_entries(Dot { actor: ActorId(0), counter: 0 })
+        self.entries_with_derived(UNWRITTEN)
     }
 
-    /// The stored entries, what ended lives have taken, and under this dot the void increments that only the receipts show so far.
-    fn counted_entries(&self, dot: Dot) -> Cow<'_, Entries> {
+    /// The stored entries, plus two kinds of corrections to counters that are derived instead of stored:
+    ///
+    /// - the increments that have expired with an earlier life (`counter/endings.rs`);
+    /// - the increments that the receipts show to be duplicates (`counter/voids.rs`). These entries get `dot`.
+    fn entries_with_derived(&self, dot: Dot) -> Cow<'_, Entries> {
         let stored = &self.as_document().entries;
         let may_imply_more = |entry: Entry<'_>| match entry.kind {
             Kind::Ending => true,
@@ -355,12 +411,15 @@ impl Object {
         if !stored.iter().any(may_imply_more) {
             return Cow::Borrowed(stored);
         }
+
         let mut all = stored.to_vec();
-        let (ended, voids) = (counter::ended(&all), counter::voids(&all, &self.receipts(), dot));
-        if ended.is_empty() && voids.is_empty() {
+        let expired = counter::taken_by_expiry(&all);
+        let voids = counter::voids(&all, &self.receipts(), dot);
+        if expired.is_empty() && voids.is_empty() {
             return Cow::Borrowed(stored);
         }
-        all.extend(voids.iter().chain(ended));
+
+        all.extend(voids.iter().chain(expired));
         all.sort();
         all.dedup();
         Cow::Owned(all.into_iter().collect())

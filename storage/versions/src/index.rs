@@ -1,15 +1,25 @@
-//! Indexes of JSON fields: what an object has in an index, and whether it is a hit of a search. There is no I/O here
-//! (docs/decisions/0091-indexes.md).
+//! Secondary indexes of JSON fields: which entries an object has in an index, and whether it is a hit of a query. There
+//! is no I/O here (docs/decisions/0091-indexes.md).
 //!
-//! - **X1** A replica indexes every version that it stores, also those that it does not show. After a merge with another replica's
-//!   row, any of them may be the one that is shown. Only a document that has lost its name has no entries, until it is renewed.
-//! - **X2** An entry only nominates a key. A hit is judged on the row that is merged from R replicas.
-//! - **X3** A key has one position in a search: the first one among the values that are shown. It is judged once, wherever it is nominated.
+//! Each replica indexes its own rows. An index *entry* consists of one *term* for each indexed field, followed by the
+//! key. A term encodes a JSON value so that byte order is the order of the values. A query therefore becomes a scan of
+//! ranges of entries. The place at which a key appears in that scan is its *position*.
+//!
+//! `index/fields.rs` defines an index, `index/term.rs` encodes terms, `index/versions.rs` computes the entries of an
+//! object, and `index/search.rs` handles a query. Together with the store and the coordinator, they keep these rules:
+//!
+//! - **X1** A replica indexes every version that it stores, including those that it does not show. After a merge with
+//!   another replica's row, any of them may be the one that is shown. Only an expired document that the store no longer
+//!   lists has no entries, until it is renewed.
+//! - **X2** An entry only nominates a key. Whether the key is a hit is decided on the row that is merged from R
+//!   replicas.
+//! - **X3** A key has one position in a search: the first one among the values that are shown. It is evaluated once,
+//!   wherever it is nominated.
 //! - **X4** No write fails because of an index. A key that exceeds a limit gets an entry that says so.
 //! - **X5** A replica answers a search only from an index that has the entries of all its rows.
 //! - **X6** A search reads a row about once, however many of its entries are in the range.
-//! - **X7** A replica nominates a key that still matches even if the key has moved within the index since the query began. If the
-//!   replica cannot, it has no vote.
+//! - **X7** A replica nominates a key that still matches even if the key has moved within the index since the query
+//!   began. If the replica cannot, it has no vote.
 
 mod arrays;
 mod fields;

@@ -1,4 +1,10 @@
-//! Who carries out an edit.
+//! The circumstances of a write to a document, which the caller gathers and passes in with the edit.
+//!
+//! The [`Author`] is the storage instance that carries out the write: its dots, its clock and its client's context. The
+//! [`Footing`] is what the author may assume about the other replicas.
+//!
+//! Each write takes two dots. The first is for its fields. The second is for its *head*, the entry that stands for the
+//! write as a whole and holds the document's TTL.
 
 use super::entries::Entry;
 use crate::{ActorId, CausalContext, Dot, Metadata};
@@ -8,21 +14,23 @@ use crate::{ActorId, CausalContext, Dot, Metadata};
 pub struct Author<'a> {
     /// The dot of the new entries.
     pub dot: Dot,
-    /// A later dot, for the head. A client that has not seen all fields does not get it, so it cannot remove their head.
+    /// A later dot, for the head. A client that has not seen all fields does not get this dot in its context, so it
+    /// cannot remove the head of those fields.
     pub head: Dot,
-    /// See [`Facts::knows_after`](crate::row::Facts::knows_after).
+    /// The row has every write of this instance with a higher counter
+    /// ([`Facts::knows_after`](crate::row::Facts::knows_after)).
     pub knows_after: u64,
     /// The time in µs since 1970.
     pub now_us: u64,
     /// The expiry time that the write asks for. 0 means never.
     pub expires_us: u64,
-    /// The client's context. Without one, it counts as having seen everything here.
+    /// The client's context. A client without one counts as having seen everything that the author holds.
     pub seen: Option<&'a CausalContext>,
     /// The id of the write, and the user's metadata.
     pub metadata: &'a Metadata,
     /// The writes that every replica has seen.
     pub stable: &'a CausalContext,
-    /// The instances that write no more.
+    /// The storage instances that will never write again.
     pub gone: &'a [ActorId],
     /// Whether a replica is known to miss writes.
     pub is_apart: bool,
@@ -31,12 +39,11 @@ pub struct Author<'a> {
 impl<'a> Author<'a> {
     /// The author of a blind write without a TTL, at the time of its dot.
     pub fn new(dot: Dot, metadata: &'a Metadata, stable: &'a CausalContext) -> Self {
-        let (head, now_us) = (Dot { counter: dot.counter + 1, ..dot }, dot.counter);
         Self {
             dot,
-            head,
+            head: Dot { counter: dot.counter + 1, ..dot },
             knows_after: 0,
-            now_us,
+            now_us: dot.counter,
             expires_us: 0,
             seen: None,
             metadata,
@@ -46,10 +53,12 @@ impl<'a> Author<'a> {
         }
     }
 
+    /// Whether every replica has seen the entry.
     pub(super) fn is_stable(&self, entry: &Entry<'_>) -> bool {
         self.stable.contains(entry.dot)
     }
 
+    /// Whether the client has seen the write with this dot.
     pub(super) fn has_seen(&self, dot: Dot) -> bool {
         self.seen.is_none_or(|seen| seen.contains(dot))
     }
@@ -58,10 +67,11 @@ impl<'a> Author<'a> {
 /// What an [`Author`] can rely on in the other replicas. The default is nothing.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Footing {
-    /// Whether they have cluster version 8. The author's head must then directly follow its dot, and the row keeps the receipts.
+    /// Whether the cluster has version 8, in which an ambiguous write is refused instead of guessed. The author's head
+    /// must then directly follow its dot, and receipts are kept in the row instead of among the entries.
     pub is_exact: bool,
-    /// Whether the object has all that a quorum of them held.
+    /// Whether the object has everything that a quorum of the replicas held.
     pub has_quorum: bool,
-    /// All of them have seen every TTL that was set before this time, in µs since 1970.
+    /// All replicas have seen every TTL that was set before this time, in µs since 1970.
     pub agreed_us: u64,
 }

@@ -1,6 +1,19 @@
-//! Carries out an edit: which entries go, and which are added.
+//! Carries out one edit of a document: it decides which stored entries go, and which entries are added.
+//!
+//! `write.rs` makes a [`Draft`] from the stored entries and calls [`Draft::finish`], which is the place to start
+//! reading. The draft never changes the stored entries. It flags those that go and collects the new ones, so a refused
+//! write leaves no trace.
+//!
+//! The basic rule is that a write replaces only entries that its client has seen (D1). Concurrent writes therefore
+//! survive each other. The rest of the draft is in other files:
+//!
+//! - `draft/save.rs` handles a PUT with a context, and `counter.rs` handles increments.
+//! - `draft/lives.rs` handles the TTL. A *life* is the writes from the creation of a document to its expiry, and the
+//!   stored entries can still include those of expired lives.
+//! - `draft/marks.rs` maintains the *marks*: entries that record for concurrent writes what this write has done.
 
 mod lives;
+mod marks;
 mod save;
 
 use rondo_simulation::{mutant, reached};
@@ -12,39 +25,47 @@ use super::head::fields_dot;
 use super::life::Life;
 use super::seen_fields::SeenFields;
 use super::{Action, Author, DocumentError, Edit, Fields, Footing, Path, path, shown};
-use crate::{CausalContext, Dot, Metadata, Object, Receipts, envelope};
+use crate::{CausalContext, Metadata, Object, Receipts, envelope};
 
 /// How many entries of [`Kind::Object`] a write leaves at one path. Each concurrent creation of the object adds one.
 const OBJECT_ENTRIES_MAX: usize = 16;
-/// How many marks of removed objects a document keeps. Without its mark, a removal still shows in the entries of the object.
-const REMOVAL_MARKS_MAX: usize = 16;
 
 /// A document while a write changes it.
 pub(super) struct Draft<'a> {
-    /// The entries before the write.
+    /// The entries before the write, sorted.
     pub(super) held: &'a [Entry<'a>],
+    /// Tells which of `held` are current at the time of the write, and which have expired.
     pub(super) life: &'a Life,
     pub(super) author: &'a Author<'a>,
     pub(super) footing: Footing,
     edit: &'a Edit,
     pub(super) seen_fields: &'a SeenFields,
     receipts: Receipts,
-    /// The other attempts of the requests that the client has seen.
+    /// The dots of all attempts of the requests that the client has seen, if those were carried out more than once.
     duplicates: CausalContext,
-    /// Whether the document had fields before the write.
+    /// Whether the document had unexpired fields before the write.
     is_alive: bool,
     /// Whether the client has seen writes that have not arrived here.
     pub(super) is_behind: bool,
-    /// The objects in which the write removes nothing.
+    /// The paths of the objects in which the write removes nothing, because it would leave only a fragment (D5).
     spared: Vec<&'a [u8]>,
-    /// The same for expired lives.
+    /// Like `spared`, but it protects only the entries of expired lives.
     spared_expired: Vec<&'a [u8]>,
-    /// Whether each of `held` stays.
+    /// For each of `held`, whether it stays.
     kept: Vec<bool>,
     added: Entries,
+    /// How much the write has written, for its receipt.
     pub(super) trace: Trace,
-    /// The amount that an increment has added, and the total after it.
-    pub(super) counted: Option<(i64, i64)>,
+    /// Set by an increment, for its receipt.
+    pub(super) addition: Option<Addition>,
+}
+
+/// What an increment has done.
+#[derive(Clone, Copy)]
+pub(super) struct Addition {
+    pub(super) amount: i64,
+    /// The value of the counter afterwards.
+    pub(super) sum: i64,
 }
 
 impl<'a> Draft<'a> {
@@ -52,13 +73,19 @@ impl<'a> Draft<'a> {
         object: &Object,
         held: &'a [Entry<'a>],
         life: &'a Life,
-        (edit, seen_fields): (&'a Edit, &'a SeenFields),
+        edit: &'a Edit,
+        seen_fields: &'a SeenFields,
         author: &'a Author<'a>,
         footing: Footing,
     ) -> Self {
+        // Every replica has seen the stable writes, so only the rest of the client's context can be missing here.
         let mut unsettled = author.seen.cloned().unwrap_or_default();
         unsettled.settle(author.stable);
+        let is_behind = !object.context.covers(&unsettled);
+
         let receipts = object.receipts();
+        let duplicates = author.seen.map(|seen| duplicates::of_seen(seen, &receipts)).unwrap_or_default();
+
         Self {
             held,
             life,
@@ -66,146 +93,136 @@ impl<'a> Draft<'a> {
             footing,
             edit,
             seen_fields,
-            duplicates: author.seen.map(|seen| duplicates::of_seen(seen, &receipts)).unwrap_or_default(),
             receipts,
+            duplicates,
             is_alive: held.iter().any(|entry| life.shows(entry)),
-            is_behind: !object.context.covers(&unsettled),
+            is_behind,
             spared: Vec::new(),
             spared_expired: Vec::new(),
             kept: vec![true; held.len()],
             added: Entries::default(),
             trace: Trace::default(),
-            counted: None,
+            addition: None,
         }
     }
 
+    /// Makes the write leave the objects at these paths alone.
     pub(super) fn sparing(self, spared: Vec<&'a [u8]>) -> Self {
         Self { spared, ..self }
     }
 
-    /// Whether the write has left an object alone that it was to remove.
+    /// Whether the write has left an object alone that it was meant to remove.
     pub(super) fn has_spared(&self) -> bool {
         !self.spared.is_empty() || !self.spared_expired.is_empty()
     }
 
-    /// Returns the entries after the write. `context` is that of the object before it.
+    /// Applies the edit, and returns the entries after the write. `context` is the object's context before the write.
     pub(super) fn finish(&mut self, context: &CausalContext) -> Result<Entries, DocumentError> {
-        self.clear_past();
+        self.remove_obsolete_entries();
         self.spared_expired = self.torn_in_expired_lives();
         self.tidy_counters();
-        match &self.edit.action {
-            Action::Replace(fields) if self.author.seen.is_some() => self.save(fields)?,
-            Action::Replace(fields) => self.replace(fields)?,
-            Action::Patch(fields) => self.patch(fields)?,
-            Action::Add(path, amount) => self.add_to(path, *amount)?,
-            Action::Refresh if !self.is_alive => return Err(DocumentError::Missing),
-            Action::Refresh => {}
-            Action::JsonPatch(_) => return Err(DocumentError::NeedsRegister),
-            Action::Delete => {
-                // Ann has read 10 increments that only a cut-off replica holds, and deletes the document here. No note can say that
-                // she has taken them. That replica's next increment would bring all of them back, and readers would get 11.
-                if self.lacks_runs() {
-                    self.refuse()?;
-                }
-                self.replace_targets()?;
-            }
-        }
+
+        self.apply_action()?;
+
         if self.footing.is_exact {
             self.mark_removed_objects();
             self.forget_overruled();
         }
         self.add_head(context);
-        debug_assert_eq!(self.added.iter().filter(|it| it.kind.is_head()).count(), 1, "a write leaves one head");
-        debug_assert!(self.added.iter().all(|it| it.kind != Kind::Removal), "the null of a patch is never stored");
+        debug_assert_eq!(self.added.iter().filter(|entry| entry.kind.is_head()).count(), 1, "a write leaves one head");
+        debug_assert!(
+            self.added.iter().all(|entry| entry.kind != Kind::Removal),
+            "the null of a patch is never stored"
+        );
+
         let mut all: Vec<Entry<'_>> = self.staying().chain(self.added.iter()).collect();
         all.sort();
         all.dedup();
+
         if self.footing.is_exact {
-            self.update_marks(&mut all);
+            self.mark_removed_field(&mut all);
+            marks::drop_spent_partial_put_marks(&mut all);
         }
         Ok(all.into_iter().collect())
     }
 
-    /// Removes the marks of overruled values that are gone.
-    fn forget_overruled(&mut self) {
-        for mark in self.held.iter().filter(|entry| entry.kind == Kind::Overruled) {
-            if !self.shown_at(mark.path).any(|value| value.kind.is_value() && mark.overrules(&value)) {
-                self.discard(mark);
+    fn apply_action(&mut self) -> Result<(), DocumentError> {
+        match &self.edit.action {
+            Action::Replace(fields) if self.author.seen.is_some() => self.save(fields),
+            Action::Replace(fields) => self.replace_blindly(fields),
+            Action::Patch(fields) => self.patch(fields),
+            Action::Add(path, amount) => self.add_to(path, *amount),
+            Action::Delete => self.delete(),
+            Action::Refresh if !self.is_alive => Err(DocumentError::Missing),
+            // The new TTL is in the head, which every write adds.
+            Action::Refresh => Ok(()),
+            Action::JsonPatch(_) => Err(DocumentError::NeedsRegister),
+        }
+    }
+
+    /// Carries out a PUT without a context.
+    fn replace_blindly(&mut self, fields: &Fields) -> Result<(), DocumentError> {
+        // An object that keeps one of its members also keeps its own entry, so that a concurrent PUT does not conclude
+        // that the object was removed.
+        let is_stored = |field: &Entry<'_>| self.current_at(field.path).any(|entry| entry.kind.is_field());
+        let lasting_objects = path::enclosing(fields.0.iter().filter(is_stored).map(|field| field.path));
+
+        for (index, entry) in self.held.iter().enumerate() {
+            let is_lasting = entry.kind == Kind::Object && lasting_objects.binary_search(&entry.path).is_ok();
+            if !is_lasting {
+                self.replace_if_seen(index)?;
             }
         }
-    }
 
-    /// Marks the outermost objects that the write removes. A write with a context may leave unseen members of them.
-    fn mark_removed_objects(&mut self) {
-        let removed = self.held.iter().zip(&self.kept).filter(|(entry, kept)| !**kept && self.life.shows(entry));
-        let mut objects = path::enclosing(removed.map(|(entry, _)| entry.path));
-        if self.deletes_absent_writes() {
-            objects = vec![&[]];
-        }
-        objects.retain(|object| self.edit.action.removes_object(object));
-        objects.dedup_by(|inner, outer| inner.starts_with(outer));
-        objects.truncate(REMOVAL_MARKS_MAX);
-        let mut earlier = Vec::from_iter(self.held.iter().filter(|entry| entry.kind == Kind::ObjectRemoved));
-        earlier.sort_by_key(|mark| std::cmp::Reverse(mark.rank()));
-        for (later, mark) in (objects.len()..).zip(earlier) {
-            // Bob removes an object, and a concurrent patch keeps one member alive. Without the mark, Ann's PUT with an older context
-            // would take the object for whole, and write only the member that she has changed. So the mark outlasts such members.
-            let is_spent = self.author.is_stable(mark) && !entries::has_field(self.held, mark.path, |_| true);
-            let is_removed_again = || objects.iter().any(|it| mark.path.starts_with(it));
-            if later >= REMOVAL_MARKS_MAX || is_spent || is_removed_again() {
-                self.discard(mark);
-            }
-        }
-        objects.into_iter().for_each(|object| self.add(object, Kind::ObjectRemoved, &[]));
-    }
-
-    /// Whether the write is a delete whose context covers writes that have yet to arrive. It removes those too, so it marks the
-    /// whole document even if nothing is here. Otherwise a concurrent PUT's one changed member would be shown alone (D5).
-    fn deletes_absent_writes(&self) -> bool {
-        self.is_behind && !self.has_spared() && matches!(self.edit.action, Action::Delete)
-    }
-
-    /// Notes if the write has removed a field, and drops the marks of PUTs of which nothing is left.
-    fn update_marks(&self, all: &mut Vec<Entry<'_>>) {
-        let mut removed = self.held.iter().zip(&self.kept).filter(|(entry, kept)| !**kept && self.life.shows(entry));
-        let is_present = |entry: &Entry<'_>| entry.dot == self.author.dot || self.life.has(entry);
-        if removed.any(|(entry, _)| !entries::has_field(all, entry.path, is_present)) {
-            let mark = Entry { path: &[], kind: Kind::FieldRemoved, dot: self.author.dot, data: &[] };
-            all.retain(|entry| entry.kind != Kind::FieldRemoved);
-            all.insert(all.partition_point(|entry| *entry < mark), mark);
-        }
-        if entries::here(all, &[]).iter().any(|entry| entry.kind == Kind::PartialPut) {
-            let mut writes: Vec<Dot> =
-                all.iter().filter(|entry| entry.kind.is_field()).map(|entry| entry.dot).collect();
-            writes.sort_unstable();
-            all.retain(|entry| entry.kind != Kind::PartialPut || writes.binary_search(&entry.dot).is_ok());
-        }
-    }
-
-    /// An object that keeps one of its members stays the same object. So a concurrent PUT does not take it for removed.
-    fn replace(&mut self, fields: &Fields) -> Result<(), DocumentError> {
-        let shared = fields.0.iter().filter(|field| self.shown_at(field.path).any(|entry| entry.kind.is_field()));
-        let lasting = path::enclosing(shared.map(|field| field.path));
-        for (place, entry) in self.held.iter().enumerate() {
-            if entry.kind != Kind::Object || lasting.binary_search(&entry.path).is_err() {
-                self.replace_if_seen(place)?;
-            }
-        }
         self.add_fields(fields);
         self.add_metadata();
         Ok(())
     }
 
     fn patch(&mut self, fields: &Fields) -> Result<(), DocumentError> {
-        // Ann has read 10 increments that only a cut-off replica holds, and sets the counter to 0 here. Once they arrive, readers
-        // would get 10.
-        let sets_number = fields.0.iter().any(|field| shown::whole(field.data).is_some());
-        if sets_number && self.lacks_runs() {
-            self.refuse()?;
+        // A write cannot reset increments that have not arrived here:
+        // 1. Ann reads 10 increments from a replica that is then cut off.
+        // 2. She sets the counter to 0 here.
+        // 3. Once the increments arrive, readers would get 10.
+        let sets_number = fields.0.iter().any(|field| shown::parse_integer(field.data).is_some());
+        if sets_number && self.may_lack_seen_increments() {
+            self.refuse_if_exact()?;
         }
+
         self.replace_targets()?;
         self.add_fields(fields);
         Ok(())
+    }
+
+    fn delete(&mut self) -> Result<(), DocumentError> {
+        // A write cannot delete increments that have not arrived here:
+        // 1. Ann reads 10 increments from a replica that is then cut off.
+        // 2. She deletes the document here. Without the tally, this node cannot record how much of it she has removed.
+        // 3. That replica's next increment would bring all of them back, and readers would get 11.
+        if self.may_lack_seen_increments() {
+            self.refuse_if_exact()?;
+        }
+        self.replace_targets()
+    }
+
+    /// Adds `amount` to the number at a path.
+    fn add_to(&mut self, path: &Path, amount: i64) -> Result<(), DocumentError> {
+        let request_id = Some(self.author.metadata.write_id).filter(|id| Metadata::is_chosen_by_client(*id));
+        if let Some(id) = request_id
+            && self.has_receipt(id)?
+        {
+            return Ok(());
+        }
+
+        let before = if self.is_alive { shown::number_at(self.held, path)?.unwrap_or(0) } else { 0 };
+        let sum = before.saturating_add(amount.into());
+        let sum = i64::try_from(sum).map_err(|_| DocumentError::NotANumber)?;
+        self.addition = Some(Addition { amount, sum });
+
+        for object in path::ancestors(&path.0) {
+            self.ensure_object(object);
+        }
+        self.increment(&path.0, amount, request_id)
     }
 
     fn add_fields(&mut self, fields: &Fields) {
@@ -218,18 +235,6 @@ impl<'a> Draft<'a> {
         }
     }
 
-    fn add_to(&mut self, path: &Path, amount: i64) -> Result<(), DocumentError> {
-        let id = Some(self.author.metadata.write_id).filter(|id| Metadata::is_chosen_by_client(*id));
-        if id.map(|id| self.has_receipt(id)).transpose()? == Some(true) {
-            return Ok(());
-        }
-        let before = if self.is_alive { shown::number_at(self.held, path)?.unwrap_or(0) } else { 0 };
-        let sum = i64::try_from(before.saturating_add(amount.into())).map_err(|_| DocumentError::NotANumber)?;
-        self.counted = Some((amount, sum));
-        path::ancestors(&path.0).for_each(|object| self.ensure_object(object));
-        self.increment(&path.0, amount, id)
-    }
-
     fn add_metadata(&mut self) {
         if !self.author.metadata.user.is_empty() {
             let mut data = Vec::new();
@@ -238,20 +243,32 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// An object keeps its entry until it is removed. So a patch that only removes members does not bring a deleted object back.
+    /// Adds an entry for the object at a path, unless the client has seen one that is still there.
+    ///
+    /// The existing entry is not renewed. So a patch that only removes members does not bring back an object that a
+    /// concurrent write deletes.
     fn ensure_object(&mut self, path: &[u8]) {
-        let mut earlier: Vec<_> = self.shown_at(path).filter(|entry| entry.kind == Kind::Object).collect();
-        if earlier.len() < OBJECT_ENTRIES_MAX && !earlier.iter().any(|entry| self.has_seen(entry)) {
+        let mut existing: Vec<_> = self.current_at(path).filter(|entry| entry.kind == Kind::Object).collect();
+        if existing.len() < OBJECT_ENTRIES_MAX && !existing.iter().any(|entry| self.has_seen(entry)) {
             self.add(path, Kind::Object, &[]);
         }
-        earlier.sort_unstable_by_key(Entry::rank);
-        earlier.iter().skip(OBJECT_ENTRIES_MAX).for_each(|entry| self.discard(entry));
+
+        existing.sort_unstable_by_key(Entry::rank);
+        for surplus in existing.iter().skip(OBJECT_ENTRIES_MAX) {
+            self.discard(surplus);
+        }
     }
 
-    fn add(&mut self, path: &[u8], kind: Kind, data: &[u8]) {
-        let yields = kind == Kind::Value && self.author.metadata.is_restored;
-        let kind = if yields { Kind::Doubtful } else { kind };
-        self.trace.extent += u64::from(kind.is_value());
+    /// Adds an entry with the dot of this write.
+    fn add(&mut self, path: &[u8], mut kind: Kind, data: &[u8]) {
+        // The values of a conditional restore lose against a write that races it (V17).
+        if kind == Kind::Value && self.author.metadata.is_restored {
+            kind = Kind::Doubtful;
+        }
+
+        if kind.is_value() {
+            self.trace.extent += 1;
+        }
         self.added.push(Entry { path, kind, dot: self.author.dot, data });
     }
 
@@ -259,19 +276,28 @@ impl<'a> Draft<'a> {
         self.add(path, kind, &varints(numbers));
     }
 
-    /// Refuses a write whose context is too small. Before cluster version 8 it goes on, since no such refusal can be forwarded.
-    pub(super) fn refuse(&self) -> Result<(), DocumentError> {
+    /// Refuses a write whose context has too little information to merge it exactly.
+    ///
+    /// Before cluster version 8, such a refusal cannot be forwarded between nodes. This then returns `Ok`, and the
+    /// caller goes on with its best guess.
+    pub(super) fn refuse_if_exact(&self) -> Result<(), DocumentError> {
         reached("contexts that are too old");
         if self.footing.is_exact { Err(DocumentError::ContextTooOld) } else { Ok(()) }
     }
 
     /// Whether the client has seen the entry, or its duplicate.
     pub(super) fn has_seen(&self, entry: &Entry<'_>) -> bool {
-        self.author.has_seen(entry.dot) || self.has_seen_duplicate_of(entry) || mutant("replaces unseen fields")
+        if self.author.has_seen(entry.dot) || self.has_seen_duplicate_of(entry) {
+            return true;
+        }
+        mutant("replaces unseen fields")
     }
 
-    /// Two replicas have carried out Bob's patch, and Ann has read the first attempt. Her write must replace the second one too, or
-    /// Bob's value would stay beside hers (V11).
+    /// Whether the client has seen another attempt of the request that wrote the entry. Attempts count as one write
+    /// (V11):
+    ///
+    /// 1. Two replicas carry out Bob's patch, and Ann reads the first attempt.
+    /// 2. Her write must replace the second attempt too, or Bob's value would stay beside hers.
     fn has_seen_duplicate_of(&self, entry: &Entry<'_>) -> bool {
         if !self.duplicates.contains(entry.dot) {
             return false;
@@ -279,65 +305,87 @@ impl<'a> Draft<'a> {
         if entry.kind != Kind::Tally {
             return true;
         }
-        // A tally also has the earlier increments of its instance. If Ann has not seen those, her reset must not take them.
-        let mut heads = self.life.heads.iter().filter(|head| head.dot.actor == entry.dot.actor);
-        heads.any(|head| head.follows(&self.receipts, |earlier| self.author.has_seen(fields_dot(earlier))))
+
+        // A tally also includes the earlier increments of its instance. If Ann has not seen those, her reset must not
+        // remove them.
+        let is_seen = |head_dot| self.author.has_seen(fields_dot(head_dot));
+        let mut heads_of_instance = self.life.heads.iter().filter(|head| head.dot.actor == entry.dot.actor);
+        heads_of_instance.any(|head| head.are_earlier_requests_known(&self.receipts, is_seen))
     }
 
+    /// Removes the entries that the action aims at, as far as the client has seen them.
     fn replace_targets(&mut self) -> Result<(), DocumentError> {
-        self.edit.action.targets(self.held).into_iter().flatten().try_for_each(|place| self.replace_if_seen(place))
+        for index in self.edit.action.targets(self.held).into_iter().flatten() {
+            self.replace_if_seen(index)?;
+        }
+        Ok(())
     }
 
-    fn replace_if_seen(&mut self, place: usize) -> Result<(), DocumentError> {
-        let entry = self.held[place];
-        if !self.kept[place] || !entry.is_replaceable() || self.is_spared(&entry) {
+    /// Removes `held[index]` if the client has seen it.
+    fn replace_if_seen(&mut self, index: usize) -> Result<(), DocumentError> {
+        let entry = self.held[index];
+        if !self.kept[index] || !entry.is_replaceable() || self.is_spared(&entry) {
             return Ok(());
         }
-        if let (Kind::Tally, Some(seen)) = (entry.kind, self.author.seen) {
+
+        // The client may have seen only some of the increments in a tally.
+        if entry.kind == Kind::Tally
+            && let Some(seen) = self.author.seen
+        {
             return self.take_seen(&Tally::of(entry), seen);
         }
-        if self.has_seen(&entry) && !self.leaves_to_its_life(&entry) {
-            self.remove(place);
+
+        if self.has_seen(&entry) && !self.keeps_expired_value(&entry) {
+            self.remove(index);
         }
         Ok(())
     }
 
     /// Whether the entry is part of an object that must stay whole (D5).
     fn is_spared(&self, entry: &Entry<'_>) -> bool {
-        // A value at the path of an object is its rival, and no part of it. If it were spared, the client that has removed it
-        // would still find it as a conflict.
-        let is_concurrent_with = |object: &[u8]| entry.path == object && entry.kind > Kind::Object;
-        let mut spared = self.spared.iter().chain(self.spared_expired.iter().filter(|_| !self.life.has(entry)));
-        spared.any(|object| entry.path.starts_with(object) && !is_concurrent_with(object))
+        let is_part_of = |object: &&[u8]| {
+            // A value at the object's own path is concurrent with the object, and not a part of it. If it were spared,
+            // the client that has removed it would still find it as a conflict.
+            let is_concurrent_value = entry.path == *object && entry.kind > Kind::Object;
+            entry.path.starts_with(object) && !is_concurrent_value
+        };
+
+        if self.spared.iter().any(is_part_of) {
+            return true;
+        }
+        self.spared_expired.iter().any(is_part_of) && !self.life.has(entry)
     }
 
-    /// Removes an entry. Of a tally, it notes how much was taken.
-    fn remove(&mut self, place: usize) {
-        let entry = self.held[place];
-        self.kept[place] = false;
+    /// Removes `held[index]`. For a tally, it also records how much was removed.
+    fn remove(&mut self, index: usize) {
+        let entry = self.held[index];
+        self.kept[index] = false;
+
         if entry.kind == Kind::Tally {
             let tally = Tally::of(entry);
             self.take(&tally, entry.dot.counter, tally.total);
         }
     }
 
-    /// Removes an entry, and notes nothing.
+    /// Removes an entry, and records nothing about it.
     pub(super) fn discard(&mut self, entry: &Entry<'_>) {
-        if let Ok(place) = self.held.binary_search(entry) {
-            self.kept[place] = false;
+        if let Ok(index) = self.held.binary_search(entry) {
+            self.kept[index] = false;
         }
     }
 
+    /// Whether the entry is stored, and the write has not removed it so far.
     pub(super) fn keeps(&self, entry: &Entry<'_>) -> bool {
-        self.held.binary_search(entry).is_ok_and(|place| self.kept[place])
+        self.held.binary_search(entry).is_ok_and(|index| self.kept[index])
     }
 
     /// The entries of the present life at a path that the write has not removed so far.
-    fn shown_at(&self, path: &[u8]) -> impl Iterator<Item = Entry<'a>> {
-        let kept = entries::at(self.held, path).filter(|place| self.kept[*place]).map(|place| self.held[place]);
-        kept.filter(|entry| self.life.has(entry))
+    fn current_at(&self, path: &[u8]) -> impl Iterator<Item = Entry<'a>> {
+        let kept_indexes = entries::range_at(self.held, path).filter(|index| self.kept[*index]);
+        kept_indexes.map(|index| self.held[index]).filter(|entry| self.life.has(entry))
     }
 
+    /// The stored entries that the write has not removed so far.
     fn staying(&self) -> impl Iterator<Item = Entry<'_>> {
         self.held.iter().zip(&self.kept).filter(|(_, kept)| **kept).map(|(entry, _)| *entry)
     }

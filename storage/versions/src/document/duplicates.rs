@@ -1,7 +1,15 @@
-//! Duplicates: the entries that duplicate attempts of one request have written. They count as one write (V11, `docs/internals/retries.md`).
+//! Makes the duplicate attempts of one request count as one write to a document (V11, `docs/internals/retries.md`).
 //!
-//! The row's [receipts](crate::receipts) name the attempts. Equal values show no conflict, so all attempts keep their
-//! entries until one of them is replaced.
+//! If a client retries at another replica, both replicas can carry out the request, each under its own dot. The row's
+//! [receipts](crate::receipts) show which dots belong to the same request. Equal values are not reported as a conflict,
+//! so all attempts keep their entries until one of them is replaced:
+//!
+//! 1. Both n1 and n2 carry out Ann's PUT.
+//! 2. Bob reads her value at n1, and replaces it there.
+//! 3. When the copies merge, n1 has not seen the attempt at n2, so Ann's value would come back beside Bob's.
+//!
+//! [`drop_replaced`] prevents that during a merge. [`of_seen`] does the same for a write, and
+//! [`Object::redundant_heads`] keeps a duplicate from changing the ETag.
 
 use rondo_simulation::{mutant, reached};
 
@@ -10,13 +18,16 @@ use super::counter::{self, Counter};
 use super::entries::{self, Entry, Kind};
 use super::head::{Head, fields_dot};
 use super::life::Life;
-use super::merge::Side;
+use super::merge::MergeSide;
 use crate::{CausalContext, Dot, Object, Receipt, Receipts};
 
-/// What an attempt has written. That depends on what its coordinator held, and an entry that it never had was not replaced.
+/// How much an attempt has written. It is stored in the attempt's receipt.
+///
+/// Attempts can write different entries, depending on what their coordinators held. An entry that an attempt never
+/// wrote must not be mistaken for one that was replaced.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Trace {
-    /// The number of its values. For an increment: the distance from the first counter of its run.
+    /// The number of values. For an increment, it is instead the distance from the first dot counter of its tally.
     pub(super) extent: u64,
     pub(super) has_ttl_mark: bool,
 }
@@ -31,154 +42,236 @@ impl Trace {
     }
 }
 
-/// An attempt that only one side of a merge has seen.
-struct Attempt<'a> {
+/// An attempt that only one side of a merge has seen, while the other side has seen a duplicate of it.
+struct UnseenAttempt<'a> {
     receipt: Receipt,
-    /// The attempts of its request that the other side has seen.
+    /// The attempts of the same request that the other side has seen.
     duplicates: Vec<Receipt>,
-    /// Its values, metadata and TTL mark, as far as the other side has replaced those of a duplicate. Sorted.
+    /// Those of its values, metadata and TTL mark whose counterparts the other side has replaced. Sorted.
     replaced: Vec<Entry<'a>>,
 }
 
-/// Removes from a merge what each side has replaced of another attempt.
-pub(super) fn drop_replaced(merged: &mut Vec<Entry<'_>>, own: Side<'_>, theirs: Side<'_>, receipts: &mut Receipts) {
-    // A copy that has seen all of the other has been through this.
-    if own.context.covers(theirs.context) || theirs.context.covers(own.context) || mutant("keeps replaced duplicates") {
+/// Removes from `merged` the entries whose counterparts in a duplicate attempt either side has replaced.
+pub(super) fn drop_replaced(
+    merged: &mut Vec<Entry<'_>>,
+    own: MergeSide<'_>,
+    theirs: MergeSide<'_>,
+    receipts: &mut Receipts,
+) {
+    // A copy that has seen all writes of the other one has already been through this step.
+    if own.context.covers(theirs.context) || theirs.context.covers(own.context) {
         return;
     }
-    // An object may stem from one attempt, and its last member from a later one. So the latest comes first.
-    let (here, there) = (attempts(own, theirs, receipts), attempts(theirs, own, receipts));
-    for (attempts, concurrent_versions, other) in [(&here, &there, theirs), (&there, &here, own)] {
-        for attempt in attempts.iter().rev() {
-            if concurrent_versions.iter().any(|concurrent| attempt.outlasts(concurrent)) {
-                receipts.supersede(attempt.receipt.id, attempt.receipt.dot);
-            } else {
-                attempt.drop_from(merged, other, receipts);
-            }
+    if mutant("keeps replaced duplicates") {
+        return;
+    }
+
+    let own_attempts = unseen_attempts(own, theirs, receipts);
+    let their_attempts = unseen_attempts(theirs, own, receipts);
+    drop_attempts(merged, &own_attempts, &their_attempts, theirs, receipts);
+    drop_attempts(merged, &their_attempts, &own_attempts, own, receipts);
+}
+
+/// Drops what `other` has replaced of one side's `attempts`. `other_attempts` are those that only `other` has seen.
+fn drop_attempts(
+    merged: &mut Vec<Entry<'_>>,
+    attempts: &[UnseenAttempt<'_>],
+    other_attempts: &[UnseenAttempt<'_>],
+    other: MergeSide<'_>,
+    receipts: &mut Receipts,
+) {
+    // An object may come from one attempt, and its last member from a later one. So the latest is handled first.
+    for attempt in attempts.iter().rev() {
+        if other_attempts.iter().any(|concurrent| attempt.outlasts(concurrent)) {
+            receipts.supersede(attempt.receipt.id, attempt.receipt.dot);
+        } else {
+            attempt.drop_from(merged, other, receipts);
         }
     }
 }
 
-fn attempts<'a>(side: Side<'a>, other: Side<'_>, receipts: &Receipts) -> Vec<Attempt<'a>> {
-    let mut attempts = Vec::new();
-    for all in receipts.duplicates() {
-        let duplicates: Vec<_> =
-            all.iter().copied().filter(|it| other.context.contains(it.dot) && !it.is_superseded).collect();
-        for &receipt in all.iter().filter(|it| !other.context.contains(it.dot) && !duplicates.is_empty()) {
+/// The attempts on `side` that `other` knows only by a duplicate.
+fn unseen_attempts<'a>(side: MergeSide<'a>, other: MergeSide<'_>, receipts: &Receipts) -> Vec<UnseenAttempt<'a>> {
+    let mut unseen = Vec::new();
+    for attempts in receipts.duplicates() {
+        let counts_there = |attempt: &Receipt| other.context.contains(attempt.dot) && !attempt.is_superseded;
+        let duplicates: Vec<_> = attempts.iter().copied().filter(counts_there).collect();
+        if duplicates.is_empty() {
+            continue;
+        }
+
+        for &receipt in attempts.iter().filter(|attempt| !other.context.contains(attempt.dot)) {
             let written = side.entries.iter().copied().filter(|entry| entry.dot == fields_dot(receipt.dot));
-            let replaced = written
-                .filter(|entry| duplicates.iter().any(|duplicate| has_lost(other, duplicate, entry, &receipt)))
-                .collect();
-            attempts.push(Attempt { receipt, duplicates: duplicates.clone(), replaced });
+            let is_replaced = |entry: &Entry<'_>| {
+                duplicates.iter().any(|duplicate| has_lost_counterpart(other, duplicate, entry, &receipt))
+            };
+            let replaced = written.filter(is_replaced).collect();
+            unseen.push(UnseenAttempt { receipt, duplicates: duplicates.clone(), replaced });
         }
     }
-    attempts
+    unseen
 }
 
-/// Whether `duplicate` has written the counterpart of an entry of `attempt`, and this side has it no longer.
-fn has_lost(side: Side<'_>, duplicate: &Receipt, entry: &Entry<'_>, attempt: &Receipt) -> bool {
+/// Whether `duplicate` has written the counterpart of an entry of `attempt`, and this side no longer has it.
+fn has_lost_counterpart(side: MergeSide<'_>, duplicate: &Receipt, entry: &Entry<'_>, attempt: &Receipt) -> bool {
     let was_written = match entry.kind {
         Kind::TtlMark => Trace::of(duplicate).has_ttl_mark,
         Kind::Meta => true,
         kind => kind.is_value() && Trace::of(duplicate).extent >= Trace::of(attempt).extent,
     };
-    let is_alike = |other: &Entry<'_>| other.kind == entry.kind || other.kind.is_value() && entry.kind.is_value();
-    was_written
-        && !entries::here(side.entries, entry.path).iter().any(|it| it.dot == fields_dot(duplicate.dot) && is_alike(it))
-}
-
-impl Attempt<'_> {
-    /// Two replicas can carry out two writes in opposite orders, so that each has replaced the other. The later one stays. Otherwise
-    /// both would go, and readers would get no value although two were acknowledged.
-    fn outlasts(&self, concurrent: &Self) -> bool {
-        let rank = |it: &Self| (it.receipt.dot.counter, it.receipt.dot.actor);
-        let collides = |own: &Entry<'_>| {
-            let overlaps = |it: &Entry<'_>| it.path.starts_with(own.path) || own.path.starts_with(it.path);
-            concurrent.replaced.iter().any(overlaps)
-        };
-        self.receipt.id != concurrent.receipt.id && rank(self) > rank(concurrent) && self.replaced.iter().any(collides)
+    if !was_written {
+        return false;
     }
 
-    fn drop_from(&self, merged: &mut Vec<Entry<'_>>, other: Side<'_>, receipts: &Receipts) {
-        self.replaced.iter().take(1).for_each(|_| reached("replaced duplicates of documents"));
+    let is_counterpart = |other: &Entry<'_>| {
+        let is_alike = other.kind == entry.kind || (other.kind.is_value() && entry.kind.is_value());
+        other.dot == fields_dot(duplicate.dot) && is_alike
+    };
+    !entries::at(side.entries, entry.path).iter().any(is_counterpart)
+}
+
+impl UnseenAttempt<'_> {
+    /// Whether this attempt stays although the other side has replaced its duplicate.
+    ///
+    /// Two replicas can carry out two requests in opposite orders, so that each request has replaced the other. The
+    /// later one then stays. Otherwise both would go, and readers would get no value although two were acknowledged.
+    fn outlasts(&self, concurrent: &Self) -> bool {
+        if self.receipt.id == concurrent.receipt.id {
+            return false;
+        }
+
+        let rank = |attempt: &Self| (attempt.receipt.dot.counter, attempt.receipt.dot.actor);
+        if rank(self) <= rank(concurrent) {
+            return false;
+        }
+
+        let overlap = |one: &[u8], other: &[u8]| one.starts_with(other) || other.starts_with(one);
+        self.replaced.iter().any(|own| concurrent.replaced.iter().any(|theirs| overlap(own.path, theirs.path)))
+    }
+
+    /// Removes the attempt's replaced entries from `merged`, and its objects and tallies if those are left empty.
+    fn drop_from(&self, merged: &mut Vec<Entry<'_>>, other: MergeSide<'_>, receipts: &Receipts) {
+        if !self.replaced.is_empty() {
+            reached("replaced duplicates of documents");
+        }
         merged.retain(|entry| self.replaced.binary_search(entry).is_err());
-        // Members come after their object, so they are decided first.
-        for place in (0..merged.len()).rev() {
-            let entry = merged[place];
+
+        // Members sort after their object, so going backwards decides on them first.
+        for index in (0..merged.len()).rev() {
+            let entry = merged[index];
+            if entry.dot != fields_dot(self.receipt.dot) {
+                continue;
+            }
+
             let is_empty = match entry.kind {
-                _ if entry.dot != fields_dot(self.receipt.dot) => false,
                 Kind::Object => self.is_emptied(entry, merged, other),
-                Kind::Tally => self.leaves_nothing_of(entry, entries::here(merged, entry.path), receipts),
+                Kind::Tally => self.leaves_nothing_of(entry, entries::at(merged, entry.path), receipts),
                 _ => false,
             };
             if is_empty {
-                merged.remove(place);
+                merged.remove(index);
             }
         }
     }
 
-    /// Whether an object of this attempt would only come back empty. Two replicas have carried out Ann's PUT, and Bob has deleted the
-    /// document at one of them. The values of the other attempt go with their duplicates, and readers would get `{}` instead of a 404.
-    fn is_emptied(&self, object: Entry<'_>, merged: &[Entry<'_>], other: Side<'_>) -> bool {
-        let members = entries::at(merged, object.path).end..entries::within(merged, object.path).end;
-        let has_new_member = merged[members].iter().any(|it| it.kind.is_field() && !other.context.contains(it.dot));
+    /// Whether an object of this attempt would only come back empty.
+    ///
+    /// 1. Two replicas carry out Ann's PUT, and Bob deletes the document at one of them.
+    /// 2. In the merge, the values of the other attempt go with their duplicates.
+    /// 3. If that attempt's object stayed, readers would get `{}` instead of a 404.
+    fn is_emptied(&self, object: Entry<'_>, merged: &[Entry<'_>], other: MergeSide<'_>) -> bool {
+        let members = entries::range_at(merged, object.path).end..entries::range_within(merged, object.path).end;
+        let has_new_member =
+            merged[members].iter().any(|entry| entry.kind.is_field() && !other.context.contains(entry.dot));
+        if has_new_member {
+            return false;
+        }
+
         let is_duplicate =
             |entry: &Entry<'_>| self.duplicates.iter().any(|duplicate| fields_dot(duplicate.dot) == entry.dot);
-        let has_duplicate_there =
-            || entries::here(other.entries, object.path).iter().any(|it| it.kind == Kind::Object && is_duplicate(it));
-        !has_new_member && !has_duplicate_there()
+        let there = entries::at(other.entries, object.path);
+        let other_still_has_object = there.iter().any(|entry| entry.kind == Kind::Object && is_duplicate(entry));
+        !other_still_has_object
     }
 
     /// Whether a duplicate of this increment was removed, and its tally would only bring the counter back as 0.
-    fn leaves_nothing_of(&self, tally: Entry<'_>, here: &[Entry<'_>], receipts: &Receipts) -> bool {
-        let sum = |here: &[Entry<'_>]| {
-            let voids = counter::voids(here, receipts, tally.dot);
-            Counter::of(&Vec::from_iter(here.iter().copied().chain(voids.iter()))).sum(|_| true)
-        };
-        let (counter, others) = (Counter::of(here), Vec::from_iter(here.iter().copied().filter(|it| *it != tally)));
-        self.duplicates.iter().any(|duplicate| counter.has_removed(duplicate)) && sum(here) == sum(&others)
+    fn leaves_nothing_of(&self, tally: Entry<'_>, at_path: &[Entry<'_>], receipts: &Receipts) -> bool {
+        let counter = Counter::of(at_path);
+        if !self.duplicates.iter().any(|duplicate| counter.has_removed(duplicate)) {
+            return false;
+        }
+
+        let without_tally = Vec::from_iter(at_path.iter().copied().filter(|entry| *entry != tally));
+        sum_without_duplicates(at_path, receipts, tally.dot)
+            == sum_without_duplicates(&without_tally, receipts, tally.dot)
     }
 }
 
-/// The dots of the attempts whose duplicates a client has seen.
+/// The sum of the tallies at one path, with each request counted once. `dot` is for the derived void entries.
+fn sum_without_duplicates(at_path: &[Entry<'_>], receipts: &Receipts, dot: Dot) -> i128 {
+    let voids = counter::voids(at_path, receipts, dot);
+    let with_voids = Vec::from_iter(at_path.iter().copied().chain(voids.iter()));
+    Counter::of(&with_voids).sum(|_| true)
+}
+
+/// The dots of all attempts of the duplicated requests of which a client has seen any attempt.
 pub(super) fn of_seen(seen: &CausalContext, receipts: &Receipts) -> CausalContext {
-    let attempts = receipts.duplicates().filter(|all| all.iter().any(|it| seen.contains(fields_dot(it.dot)))).flatten();
-    attempts.map(|attempt| fields_dot(attempt.dot)).collect()
+    let is_seen = |attempt: &Receipt| seen.contains(fields_dot(attempt.dot));
+    let seen_requests = receipts.duplicates().filter(|attempts| attempts.iter().any(is_seen));
+    seen_requests.flatten().map(|attempt| fields_dot(attempt.dot)).collect()
 }
 
 impl Object {
-    /// The heads that add nothing to the others but a further attempt of a request. They do not change the ETag. Otherwise a client
-    /// that has the answer to its write would get a 412 with that ETag once the other attempt arrives.
+    /// The dots of the heads that add nothing to the other heads but a further attempt of a request.
+    ///
+    /// The ETag is made from the heads, and leaves these out. Otherwise a client that has the response to its write
+    /// would get a 412 with that ETag once the other attempt arrives.
     pub(super) fn redundant_heads(&self, document: &Document, life: &Life) -> Vec<Dot> {
         let mut redundant = Vec::new();
         if life.heads.len() < 2 || document.summarized.is_some() {
             return redundant;
         }
-        let (receipts, mut heads) = (self.receipts(), Vec::from_iter(&life.heads));
+
+        let receipts = self.receipts();
+        let mut heads = Vec::from_iter(&life.heads);
         heads.sort_unstable_by_key(|head| (head.dot.counter, head.dot.actor));
+
         for head in heads.iter().filter(|head| head.has_duplicate(&receipts)) {
-            let others: Vec<&Head> =
-                heads.iter().copied().filter(|it| it.dot != head.dot && !redundant.contains(&it.dot)).collect();
-            let is_known = |dot| others.iter().any(|other| other.claims(dot));
-            let is_news = |entry: Entry<'_>| {
-                let is_change = entry.kind.is_field() || (Kind::TtlMark..=Kind::Meta).contains(&entry.kind);
-                let is_only_of_this_head = || head.claims(entry.dot) && !is_known(entry.dot);
-                if !is_change || !is_only_of_this_head() {
-                    return false;
-                }
-                let has_written_it = |attempts: &&[Receipt]| attempts.iter().any(|it| fields_dot(it.dot) == entry.dot);
-                match receipts.duplicates().find(has_written_it) {
-                    // It is from a request that no other replica has carried out.
-                    None => true,
-                    // A tally also has the earlier increments of its instance.
-                    Some(_) if entry.kind == Kind::Tally => !head.follows(&receipts, is_known),
-                    Some(attempts) => entry.kind.is_value() && !attempts.iter().any(|it| is_known(it.dot)),
-                }
-            };
-            if !others.is_empty() && !document.entries.iter().any(is_news) {
+            let still_counts = |other: &&Head| other.dot != head.dot && !redundant.contains(&other.dot);
+            let others: Vec<&Head> = heads.iter().copied().filter(still_counts).collect();
+            if others.is_empty() {
+                continue;
+            }
+
+            if !document.entries.iter().any(|entry| is_unique_change(entry, head, &others, &receipts)) {
                 redundant.push(head.dot);
             }
         }
         redundant
     }
+}
+
+/// Whether the entry is a change that `head` includes and that none of the `others` does, not even by a duplicate.
+fn is_unique_change(entry: Entry<'_>, head: &Head, others: &[&Head], receipts: &Receipts) -> bool {
+    let is_change = entry.kind.is_field() || (Kind::TtlMark..=Kind::Meta).contains(&entry.kind);
+    if !is_change {
+        return false;
+    }
+
+    let is_known = |dot| others.iter().any(|other| other.claims(dot));
+    if !head.claims(entry.dot) || is_known(entry.dot) {
+        return false;
+    }
+
+    let has_written_entry = |attempts: &&[Receipt]| attempts.iter().any(|attempt| fields_dot(attempt.dot) == entry.dot);
+    let Some(attempts) = receipts.duplicates().find(has_written_entry) else {
+        // The entry is from a request that no other replica has carried out.
+        return true;
+    };
+
+    // A tally also includes the earlier increments of its instance.
+    if entry.kind == Kind::Tally {
+        return !head.are_earlier_requests_known(receipts, is_known);
+    }
+    entry.kind.is_value() && !attempts.iter().any(|attempt| is_known(attempt.dot))
 }

@@ -1,4 +1,11 @@
 //! The entries of a document, and their encoding. Byte table: `docs/internals/formats.md`.
+//!
+//! A document is stored as a flat list of entries, sorted by path, then by kind, then by dot. A PUT of `{"price":3}`,
+//! for example, leaves an `Object` entry at the root, a `Value` entry at `/price`, and some bookkeeping at the root.
+//! Concurrent writes to one field leave several entries at the same path.
+//!
+//! [`Entries`] owns such a list. Most code works on a slice of borrowed [`Entry`] values instead, and searches it with
+//! the free functions in this file.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -10,14 +17,14 @@ use super::head::Head;
 use crate::wire::{Reader, Sink};
 use crate::{ActorId, CausalContext, Dot, EnvelopeError, envelope};
 
-/// What an entry says. The entries of a path are in this order.
+/// What an entry says. The entries of one path are sorted in this order, and several methods compare kinds by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
-    /// A write that no other one has seen, with the TTL ([`head`](super::head)).
+    /// Stands for a write that no later write has seen, and holds the TTL ([`head`](super::head)).
     Head,
-    /// The same for a write that has left no field.
+    /// The head of a write that has left no field.
     Deletion,
-    /// Keeps a TTL in force. A write that sets another one, or deletes the document, removes it.
+    /// Keeps a TTL in force. A write that sets another TTL, or deletes the document, removes it.
     TtlMark,
     /// Marks a PUT that has written only what its client had changed.
     PartialPut,
@@ -29,25 +36,31 @@ pub(super) enum Kind {
     Object,
     /// Any other JSON value.
     Value,
-    /// A value of a PUT whose client may not have changed it, or of a conditional restore (V17). A concurrent value wins against it.
+    /// A value that loses against any concurrent `Value`. It comes from a PUT whose client may not have changed it, or
+    /// from a conditional restore (V17).
     Doubtful,
-    /// The parts of a [counter](super::counter).
+    /// The sum of one storage instance's increments. This and the next five kinds make a [counter](super::counter).
     Tally,
+    /// How much of a tally a write has removed.
     Taken,
+    /// Records the request behind an increment, before cluster version 8.
     Receipt,
+    /// An increment that does not count, because another replica has carried out the same request.
     Void,
+    /// The sum of old tallies that were folded into one.
     Carry,
+    /// The total of a tally when the TTL was shortened. It counts as `Taken` once the document has expired.
     Ending,
     /// Marks the removal of a whole object.
     ObjectRemoved,
-    /// Names a concurrent value that a PUT has decided against. That is no conflict any more.
+    /// Names a concurrent value that a PUT has decided against. That value is no longer reported as a conflict.
     Overruled,
     /// A `null` in a patch. It is never stored.
     Removal,
 }
 
 impl Kind {
-    /// The place of a kind is its stored byte.
+    /// The index of a kind in this list is its stored byte.
     const STORED: [Self; 17] = [
         Self::Head,
         Self::Deletion,
@@ -69,10 +82,10 @@ impl Kind {
     ];
 
     pub(super) fn is_head(self) -> bool {
-        self <= Self::Deletion
+        matches!(self, Self::Head | Self::Deletion)
     }
 
-    /// Whether a summary has it.
+    /// Whether a summary keeps entries of this kind: heads and TTL marks. They sort before all other entries.
     pub(super) fn is_summarized(self) -> bool {
         self <= Self::TtlMark
     }
@@ -81,7 +94,7 @@ impl Kind {
         matches!(self, Self::Value | Self::Doubtful)
     }
 
-    /// Whether readers get something of it.
+    /// Whether entries of this kind contribute to the JSON: objects, values and tallies.
     pub(super) fn is_field(self) -> bool {
         (Self::Object..=Self::Tally).contains(&self)
     }
@@ -93,25 +106,28 @@ pub(super) struct Entry<'a> {
     pub(super) path: &'a [u8],
     pub(super) kind: Kind,
     pub(super) dot: Dot,
-    /// JSON text, or the numbers of its kind.
+    /// JSON text in a value. Most other kinds have a fixed number of varints.
     pub(super) data: &'a [u8],
 }
 
 impl Entry<'_> {
-    /// The order of concurrent entries by time.
+    /// Orders concurrent entries by time. The later entry has the higher rank.
     pub(super) fn rank(&self) -> (u64, ActorId) {
         (self.dot.counter, self.dot.actor)
     }
 
+    /// Decodes the first `N` varints of the data.
     pub(super) fn numbers<const N: usize>(&self) -> [u64; N] {
         let mut reader = Reader::new(self.data);
         std::array::from_fn(|_| reader.varint().unwrap_or_default())
     }
 
+    /// Whether this entry is the [`Kind::Overruled`] mark that names `value`.
     pub(super) fn overrules(&self, value: &Entry<'_>) -> bool {
         self.kind == Kind::Overruled && self.numbers() == [value.dot.actor.0, value.dot.counter]
     }
 
+    /// Checks that the path and the data of a decoded entry are valid for its kind.
     fn check(&self) -> Result<(), EnvelopeError> {
         let belongs_at_root = self.kind <= Kind::Meta;
         let is_valid = match self.path.last() {
@@ -123,7 +139,8 @@ impl Entry<'_> {
         if !is_valid {
             return Err(EnvelopeError::Content("an entry with an invalid path"));
         }
-        let numbers = match self.kind {
+
+        let varint_count = match self.kind {
             Kind::Value | Kind::Doubtful | Kind::Removal => return Ok(()),
             Kind::Meta => return envelope::decode_user(self.data).map(drop),
             Kind::Head | Kind::Deletion => return Head::read(*self).map(drop),
@@ -132,41 +149,55 @@ impl Entry<'_> {
             Kind::Taken | Kind::Void | Kind::Ending => 4,
             Kind::Carry => 5,
         };
+
         let mut reader = Reader::new(self.data);
-        (0..numbers).try_for_each(|_| reader.varint().map(drop))?;
+        for _ in 0..varint_count {
+            reader.varint()?;
+        }
         reader.end()
     }
 }
 
-/// The places of the entries at a path, among sorted ones.
-pub(super) fn at(entries: &[Entry<'_>], path: &[u8]) -> Range<usize> {
-    entries.partition_point(|entry| entry.path < path)..entries.partition_point(|entry| entry.path <= path)
+/// The indexes of the entries at a path. Like the next functions, it needs sorted entries.
+pub(super) fn range_at(entries: &[Entry<'_>], path: &[u8]) -> Range<usize> {
+    let start = entries.partition_point(|entry| entry.path < path);
+    let end = entries.partition_point(|entry| entry.path <= path);
+    start..end
 }
 
-/// The places of the entries at a path and below it.
-pub(super) fn within(entries: &[Entry<'_>], path: &[u8]) -> Range<usize> {
+/// The indexes of the entries at a path and below it.
+pub(super) fn range_within(entries: &[Entry<'_>], path: &[u8]) -> Range<usize> {
     let start = entries.partition_point(|entry| entry.path < path);
-    start..start + entries[start..].partition_point(|entry| entry.path.starts_with(path))
+    let count = entries[start..].partition_point(|entry| entry.path.starts_with(path));
+    start..start + count
 }
 
 /// The entries at a path.
-pub(super) fn here<'a, 'b>(entries: &'b [Entry<'a>], path: &[u8]) -> &'b [Entry<'a>] {
-    &entries[at(entries, path)]
+pub(super) fn at<'a, 'b>(entries: &'b [Entry<'a>], path: &[u8]) -> &'b [Entry<'a>] {
+    &entries[range_at(entries, path)]
 }
 
-/// Whether there is a field at a path or below it. `counts` can rule out those of expired lives.
+/// The entries at a path and below it.
+pub(super) fn within<'a, 'b>(entries: &'b [Entry<'a>], path: &[u8]) -> &'b [Entry<'a>] {
+    &entries[range_within(entries, path)]
+}
+
+/// Whether there is a field at a path or below it for which `counts` holds. Callers use that to ignore expired fields.
 pub(super) fn has_field(entries: &[Entry<'_>], path: &[u8], counts: impl Fn(&Entry<'_>) -> bool) -> bool {
-    entries[within(entries, path)].iter().any(|entry| entry.kind.is_field() && counts(entry))
+    within(entries, path).iter().any(|entry| entry.kind.is_field() && counts(entry))
 }
 
-/// The data of an entry with these [numbers](Entry::numbers).
+/// Encodes the data of an entry with these [numbers](Entry::numbers).
 pub(super) fn varints<const N: usize>(numbers: [u64; N]) -> Vec<u8> {
-    let mut data = Vec::with_capacity(10 * N);
-    numbers.into_iter().for_each(|number| data.put_varint(number));
+    const VARINT_BYTES_MAX: usize = 10;
+    let mut data = Vec::with_capacity(VARINT_BYTES_MAX * N);
+    for number in numbers {
+        data.put_varint(number);
+    }
     data
 }
 
-/// Entries in two allocations. Those of a document are sorted.
+/// A list of entries, packed into two allocations. The entries of a document are sorted.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Entries {
     /// The path and the data of each entry.
@@ -174,15 +205,18 @@ pub(super) struct Entries {
     slots: Vec<Slot>,
 }
 
+/// One entry in [`Entries`]. Its path and its data lie next to each other in [`Entries::bytes`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Slot {
     dot: Dot,
     kind: Kind,
-    /// Where the path begins, where the data begin, and where they end.
-    bounds: [usize; 3],
+    path_start: usize,
+    data_start: usize,
+    end: usize,
 }
 
-/// The smallest entry: two lengths of the path, kind, actor, distance, length of the data.
+/// The smallest encoded entry has one byte each for the two lengths of its path, its kind, the actor and the counter
+/// of its dot, and the length of its data.
 const ENTRY_BYTES_MIN: usize = 6;
 
 impl Entries {
@@ -209,28 +243,31 @@ impl Entries {
         self.iter().collect()
     }
 
-    /// The kind of an entry at this path, among sorted ones.
+    /// The kind of an entry at this path. The entries must be sorted.
     pub(super) fn kind_at(&self, path: &[u8]) -> Option<Kind> {
-        self.slots.binary_search_by_key(&path, |slot| self.entry(slot).path).ok().map(|place| self.slots[place].kind)
+        let index = self.slots.binary_search_by_key(&path, |slot| self.entry(slot).path).ok()?;
+        Some(self.slots[index].kind)
     }
 
-    fn entry(&self, &Slot { dot, kind, bounds: [path, data, end] }: &Slot) -> Entry<'_> {
-        Entry { path: &self.bytes[path..data], kind, dot, data: &self.bytes[data..end] }
+    fn entry(&self, slot: &Slot) -> Entry<'_> {
+        let path = &self.bytes[slot.path_start..slot.data_start];
+        let data = &self.bytes[slot.data_start..slot.end];
+        Entry { path, kind: slot.kind, dot: slot.dot, data }
     }
 
     pub(super) fn push(&mut self, Entry { path, kind, dot, data }: Entry<'_>) {
-        let start = self.bytes.len();
+        let path_start = self.bytes.len();
+        let data_start = path_start + path.len();
         self.bytes.extend_from_slice(path);
         self.bytes.extend_from_slice(data);
-        self.slots.push(Slot { dot, kind, bounds: [start, start + path.len(), self.bytes.len()] });
+        self.slots.push(Slot { dot, kind, path_start, data_start, end: self.bytes.len() });
     }
 
-    /// Every entry of either list in order, as that of this list and that of the other.
-    pub(super) fn beside<'a>(
-        &'a self,
-        other: &'a Self,
-    ) -> impl Iterator<Item = (Option<Entry<'a>>, Option<Entry<'a>>)> {
-        let (mut own, mut theirs) = (self.iter().peekable(), other.iter().peekable());
+    /// Walks through two sorted lists together, and says of each entry which of the lists have it.
+    pub(super) fn compared_with<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = Presence<'a>> {
+        let mut own = self.iter().peekable();
+        let mut theirs = other.iter().peekable();
+
         std::iter::from_fn(move || {
             let order = match (own.peek(), theirs.peek()) {
                 (None, None) => return None,
@@ -238,90 +275,132 @@ impl Entries {
                 (Some(_), None) => Ordering::Less,
                 (None, Some(_)) => Ordering::Greater,
             };
-            Some(match order {
-                Ordering::Less => (own.next(), None),
-                Ordering::Equal => (own.next(), theirs.next()),
-                Ordering::Greater => (None, theirs.next()),
-            })
+
+            match order {
+                Ordering::Less => own.next().map(Presence::OnlyOwn),
+                Ordering::Greater => theirs.next().map(Presence::OnlyOther),
+                Ordering::Equal => {
+                    theirs.next();
+                    own.next().map(Presence::Both)
+                }
+            }
         })
     }
 
-    /// Writes each path without the beginning that it shares with the one before.
+    /// Encodes the entries. Each path is written without the prefix that it shares with the previous path. A dot is
+    /// written as the index of its actor in the context, and its distance from that actor's highest counter.
     pub(super) fn put(&self, sink: &mut impl Sink, context: &CausalContext) {
         let actors: SmallVec<_, 4> = context.actors().collect();
-        let mut before: &[u8] = &[];
         sink.put_varint(self.len() as u64);
+
+        let mut previous_path: &[u8] = &[];
         for Entry { path, kind, dot, data } in self.iter() {
-            let shared = before.iter().zip(path).take_while(|(one, other)| one == other).count();
-            let place = actors.binary_search_by_key(&dot.actor, |(actor, _)| *actor);
-            let place = place.expect("a document's context covers the dots of its entries");
+            let shared = previous_path.iter().zip(path).take_while(|(one, other)| one == other).count();
             sink.put_varint(shared as u64);
             sink.put_sized(&path[shared..]);
-            sink.put_u8(Kind::STORED.iter().position(|it| *it == kind).expect("a removal is never stored") as u8);
-            sink.put_varint(place as u64);
-            sink.put_varint(actors[place].1 - dot.counter);
+            previous_path = path;
+
+            let kind_byte = Kind::STORED.iter().position(|stored| *stored == kind).expect("a removal is never stored");
+            sink.put_u8(kind_byte as u8);
+
+            let actor_index = actors.binary_search_by_key(&dot.actor, |(actor, _)| *actor);
+            let actor_index = actor_index.expect("a document's context covers the dots of its entries");
+            let (_, highest_counter) = actors[actor_index];
+            sink.put_varint(actor_index as u64);
+            sink.put_varint(highest_counter - dot.counter);
+
             sink.put_sized(data);
-            before = path;
         }
     }
 
-    /// Reads what [`put`](Self::put) writes, and refuses every other encoding of the same entries (V5).
+    /// Decodes what [`put`](Self::put) writes. It refuses every other encoding of the same entries, because equal
+    /// states must have equal bytes (V5).
     pub(super) fn read(reader: &mut Reader<'_>, context: &CausalContext) -> Result<Self, EnvelopeError> {
         let actors: SmallVec<_, 4> = context.actors().collect();
         let count = reader.count(ENTRY_BYTES_MIN)?;
         if count == 0 {
             return Err(EnvelopeError::Content("a document without entries"));
         }
+
         let mut entries = Self { bytes: Vec::with_capacity(reader.remaining()), slots: Vec::with_capacity(count) };
         for _ in 0..count {
             let slot = entries.read_slot(reader, &actors)?;
+
             let entry = entries.entry(&slot);
             entry.check()?;
             if !context.contains(entry.dot) {
                 return Err(EnvelopeError::Content("an entry that the context does not cover"));
             }
-            if entries.slots.last().is_some_and(|before| entries.entry(before) >= entry) {
+            if entries.slots.last().is_some_and(|previous| entries.entry(previous) >= entry) {
                 return Err(EnvelopeError::Content("entries out of order"));
             }
+
             entries.slots.push(slot);
         }
         Ok(entries)
     }
 
+    /// Decodes one entry and appends its path and data to `bytes`. The caller checks the entry, and adds the slot.
     fn read_slot(&mut self, reader: &mut Reader<'_>, actors: &[(ActorId, u64)]) -> Result<Slot, EnvelopeError> {
-        let [from, to, start] = self.slots.last().map_or([0; 3], |before| before.bounds);
-        let (shared, rest) = (usize::try_from(reader.varint()?).unwrap_or(usize::MAX), reader.sized()?);
-        let unshared = self.bytes[from..to].get(shared..);
-        if unshared.is_none_or(|unshared| !rest.is_empty() && unshared.first() == rest.first()) {
+        let previous_path = match self.slots.last() {
+            Some(previous) => previous.path_start..previous.data_start,
+            None => 0..0,
+        };
+        let shared = usize::try_from(reader.varint()?).unwrap_or(usize::MAX);
+        let suffix = reader.sized()?;
+
+        // The shared prefix must fit into the previous path, and must be as long as possible.
+        let is_longest_prefix = match self.bytes[previous_path.clone()].get(shared..) {
+            Some(previous_suffix) => suffix.is_empty() || previous_suffix.first() != suffix.first(),
+            None => false,
+        };
+        if !is_longest_prefix {
             return Err(EnvelopeError::Content("a path that shares too much or too little"));
         }
+
         let kind = Kind::STORED.get(usize::from(reader.u8()?)).ok_or(EnvelopeError::Content("an unknown entry"))?;
         let dot = envelope::read_dot(reader, actors)?;
-        self.bytes.extend_from_within(from..from + shared);
-        self.bytes.extend_from_slice(rest);
-        let data = self.bytes.len();
+
+        let path_start = self.bytes.len();
+        self.bytes.extend_from_within(previous_path.start..previous_path.start + shared);
+        self.bytes.extend_from_slice(suffix);
+
+        let data_start = self.bytes.len();
         self.bytes.extend_from_slice(reader.sized()?);
-        Ok(Slot { dot, kind: *kind, bounds: [start, data, self.bytes.len()] })
+        Ok(Slot { dot, kind: *kind, path_start, data_start, end: self.bytes.len() })
     }
+}
+
+/// Which of two [compared](Entries::compared_with) lists have an entry.
+pub(super) enum Presence<'a> {
+    OnlyOwn(Entry<'a>),
+    OnlyOther(Entry<'a>),
+    Both(Entry<'a>),
 }
 
 impl<'a> FromIterator<Entry<'a>> for Entries {
     fn from_iter<I: IntoIterator<Item = Entry<'a>>>(iter: I) -> Self {
         let all = Vec::from_iter(iter);
-        let bytes = Vec::with_capacity(all.iter().map(|entry| entry.path.len() + entry.data.len()).sum());
-        let mut entries = Self { bytes, slots: Vec::with_capacity(all.len()) };
-        all.into_iter().for_each(|entry| entries.push(entry));
+        let total_bytes = all.iter().map(|entry| entry.path.len() + entry.data.len()).sum();
+
+        let mut entries = Self { bytes: Vec::with_capacity(total_bytes), slots: Vec::with_capacity(all.len()) };
+        for entry in all {
+            entries.push(entry);
+        }
         entries
     }
 }
 
 impl std::fmt::Debug for Entries {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.iter().try_for_each(|entry| match entry {
-            _ if entry.kind.is_head() => write!(f, "{:?}; ", Head::read(entry)),
-            Entry { path, kind, dot, data } => {
-                write!(f, "{kind:?} /{} {dot:?} {}; ", path.escape_ascii(), data.escape_ascii())
+        for entry in self.iter() {
+            let Entry { path, kind, dot, data } = entry;
+            if kind.is_head() {
+                write!(f, "{:?}; ", Head::read(entry))?;
+            } else {
+                write!(f, "{kind:?} /{} {dot:?} {}; ", path.escape_ascii(), data.escape_ascii())?;
             }
-        })
+        }
+        Ok(())
     }
 }

@@ -1,7 +1,14 @@
-//! Heads. Every write leaves one, which replaces those that its coordinator held of the document's present life.
+//! Heads: the entries that stand for whole writes, and that carry a document's TTL.
 //!
-//! A head repeats the TTL and says when that was set. So a patch does not undo a concurrent refresh. And a refresh
-//! writes no field, so it does not undo a delete.
+//! Every write leaves one head. It replaces the heads that its coordinator held of the current document, so a document
+//! has several heads only after concurrent writes, or while it keeps an expired predecessor.
+//!
+//! A key can expire and be written again. The writes from one creation to the next expiry are a *life*. Each head
+//! says when its life began and when it expires (the [`Span`]), and which writes belong to it (the [`Lineage`]).
+//! `life.rs` combines the heads into the life that readers get.
+//!
+//! A head repeats the TTL and says when that TTL was set, so a patch does not undo a concurrent refresh. A refresh
+//! writes no field, so it does not undo a concurrent delete.
 
 use std::cmp::Reverse;
 
@@ -9,14 +16,17 @@ use super::entries::{Entry, Kind};
 use crate::wire::{self, Reader, Sink};
 use crate::{CausalContext, Dot, EnvelopeError, Receipts};
 
+/// The initial capacity of the buffer for an encoded head.
+const USUAL_BYTES: usize = 160;
+
 /// The time from the creation of a document to its expiry. Times are in µs since 1970.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Span {
     pub(super) born_us: u64,
     /// The counter of the write that has created the document.
     pub(super) since: u64,
-    /// When the expiry was set. One that only came with the creation has the time of the setting before it: the coordinator may
-    /// not have known that the document exists.
+    /// When the expiry was set. If the expiry only came with the creation of the document, this is the time of the
+    /// previous setting instead, because the coordinator may not have known that the document exists.
     pub(super) set_at: u64,
     /// 0 means never.
     pub(super) expires_us: u64,
@@ -26,10 +36,11 @@ pub(super) struct Span {
 
 impl Span {
     pub(super) fn has_ended(&self, now_us: u64) -> bool {
-        (1..=now_us).contains(&self.expires_us)
+        self.expires_us != 0 && self.expires_us <= now_us
     }
 }
 
+/// A decoded entry of [`Kind::Head`] or [`Kind::Deletion`].
 #[derive(Clone, Debug)]
 pub(super) struct Head {
     pub(super) dot: Dot,
@@ -38,7 +49,7 @@ pub(super) struct Head {
     /// See [`Metadata::write_id`](crate::Metadata::write_id).
     pub(super) write_id: u64,
     pub(super) span: Span,
-    /// Whether a concurrent write has replaced or deleted the TTL that this one has repeated. It is not stored.
+    /// Whether a concurrent write has replaced or deleted the TTL that this head repeats. It is derived, not stored.
     pub(super) is_orphan: bool,
     /// `None` before cluster version 8.
     pub(super) lineage: Option<Lineage>,
@@ -49,15 +60,17 @@ pub(super) struct Head {
 pub(super) struct Lineage {
     /// The writes of its life, including itself.
     pub(super) writes: CausalContext,
-    /// The counter of its instance's previous write among them, or 0. Writes that have a duplicate are passed over.
+    /// The counter of the previous write by the same storage instance in `writes`, or 0. Writes that another replica
+    /// has carried out too are skipped.
     pub(super) previous: u64,
     /// The expiry that it would have set if it had created the document.
     pub(super) own_expires_us: u64,
-    /// See [`Footing::agreed_us`](super::Footing::agreed_us).
+    /// All replicas had seen every TTL that was set before this time ([`agreed_us`](super::Footing::agreed_us)).
     pub(super) agreed_us: u64,
 }
 
-/// The dot of the other entries of the write with this head. That holds for every write with a lineage.
+/// Converts the dot of a head to the dot of its write's other entries. In every write with a lineage, the two dots are
+/// consecutive.
 pub(super) fn fields_dot(head: Dot) -> Dot {
     Dot { counter: head.counter.saturating_sub(1), ..head }
 }
@@ -66,23 +79,35 @@ impl Head {
     pub(super) fn read(entry: Entry<'_>) -> Result<Self, EnvelopeError> {
         let mut reader = Reader::new(entry.data);
         let [modified_us, write_id, since, set_at, expires_us] = five_numbers(&mut reader)?;
-        let (mut span, mut lineage) =
-            (Span { born_us: since.min(modified_us), since, set_at, expires_us, ttl_mark: 0 }, None);
+        let mut span = Span { born_us: since.min(modified_us), since, set_at, expires_us, ttl_mark: 0 };
+
+        // A head from before cluster version 8 ends here.
+        let mut lineage = None;
         if reader.remaining() > 0 {
             let [born_us, ttl_mark, previous, own_expires_us, agreed_us] = five_numbers(&mut reader)?;
-            span = Span { born_us, ttl_mark, ..span };
-            lineage = Some(Lineage { writes: wire::read_context(&mut reader)?, previous, own_expires_us, agreed_us });
+            let writes = wire::read_context(&mut reader)?;
+            span.born_us = born_us;
+            span.ttl_mark = ttl_mark;
+            lineage = Some(Lineage { writes, previous, own_expires_us, agreed_us });
         }
         reader.end()?;
+
         let is_deletion = entry.kind == Kind::Deletion;
         Ok(Self { dot: entry.dot, is_deletion, modified_us, write_id, span, is_orphan: false, lineage })
     }
 
+    /// Encodes the data of the head's entry.
     pub(super) fn data(&self) -> Vec<u8> {
-        let (Span { born_us, since, set_at, expires_us, ttl_mark }, mut data) = (self.span, Vec::with_capacity(160));
-        [self.modified_us, self.write_id, since, set_at, expires_us].into_iter().for_each(|it| data.put_varint(it));
+        let Span { born_us, since, set_at, expires_us, ttl_mark } = self.span;
+        let mut data = Vec::with_capacity(USUAL_BYTES);
+        for number in [self.modified_us, self.write_id, since, set_at, expires_us] {
+            data.put_varint(number);
+        }
+
         if let Some(Lineage { writes, previous, own_expires_us, agreed_us }) = &self.lineage {
-            [born_us, ttl_mark, *previous, *own_expires_us, *agreed_us].into_iter().for_each(|it| data.put_varint(it));
+            for number in [born_us, ttl_mark, *previous, *own_expires_us, *agreed_us] {
+                data.put_varint(number);
+            }
             writes.encode_into(&mut data);
         }
         data
@@ -93,22 +118,29 @@ impl Head {
         self.modified_us.max(self.span.born_us)
     }
 
-    /// Makes the write count as one that has created the document.
+    /// Makes the write count as one that has created the document, because the TTL that it repeats is no longer in
+    /// force.
     pub(super) fn orphan(&mut self) {
+        let born_us = self.written_us();
+        let since = fields_dot(self.dot).counter;
         let expires_us = self.lineage.as_ref().map_or(0, |lineage| lineage.own_expires_us);
-        self.span =
-            Span { born_us: self.written_us(), since: fields_dot(self.dot).counter, expires_us, ..Span::default() };
+
+        self.span = Span { born_us, since, expires_us, ..Span::default() };
         self.is_orphan = true;
     }
 
-    /// The expiry that was set last counts, or else that of the first creation.
+    /// Of concurrent heads, the one with the highest precedence decides the expiry. The expiry that was set last wins.
+    /// In a tie, an orphan loses, and then the earlier creation wins.
     pub(super) fn precedence(&self) -> impl Ord + use<> {
         (self.span.set_at, !self.is_orphan, Reverse(self.span.since), self.span.expires_us, self.span.ttl_mark)
     }
 
     /// Whether the write with this dot belongs to the head's life.
     pub(super) fn claims(&self, dot: Dot) -> bool {
-        self.lineage.as_ref().map_or(dot.counter >= self.span.since, |lineage| lineage.writes.contains(dot))
+        match &self.lineage {
+            Some(lineage) => lineage.writes.contains(dot),
+            None => dot.counter >= self.span.since,
+        }
     }
 
     /// Whether the lineages of the two heads have a write in common.
@@ -117,15 +149,22 @@ impl Head {
         !own.writes.shared_with(&other.writes).is_empty()
     }
 
-    /// Whether `knows` holds for all earlier requests that the head's instance has carried out, in one of their attempts.
-    pub(super) fn follows(&self, receipts: &Receipts, knows: impl Fn(Dot) -> bool) -> bool {
+    /// Whether all earlier requests that the head's instance has carried out are known. A request is known if
+    /// `is_known` holds for the head dot of any of its attempts.
+    pub(super) fn are_earlier_requests_known(&self, receipts: &Receipts, is_known: impl Fn(Dot) -> bool) -> bool {
         let Some(Lineage { previous, writes, .. }) = &self.lineage else { return false };
-        let is_passed = |dot: Dot| dot.actor == self.dot.actor && dot.counter > *previous && writes.contains(dot);
-        let mut passed = receipts.duplicates().filter(|attempts| attempts.iter().any(|it| is_passed(it.dot)));
-        (*previous == 0 || knows(Dot { counter: *previous, ..self.dot }))
-            && passed.all(|attempts| attempts.iter().any(|it| knows(it.dot)))
+        if *previous != 0 && !is_known(Dot { counter: *previous, ..self.dot }) {
+            return false;
+        }
+
+        // `previous` skips the requests that have duplicate attempts, so those are looked up in the receipts.
+        let is_skipped = |dot: Dot| dot.actor == self.dot.actor && dot.counter > *previous && writes.contains(dot);
+        let mut skipped =
+            receipts.duplicates().filter(|attempts| attempts.iter().any(|attempt| is_skipped(attempt.dot)));
+        skipped.all(|attempts| attempts.iter().any(|attempt| is_known(attempt.dot)))
     }
 
+    /// Whether the head's request was carried out more than once.
     pub(super) fn has_duplicate(&self, receipts: &Receipts) -> bool {
         receipts.duplicates().any(|attempts| attempts[0].id == self.write_id)
     }

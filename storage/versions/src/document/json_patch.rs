@@ -1,6 +1,11 @@
-//! JSON Patch (RFC 6902), for the JSON in a register. Two [operations on numbers](arithmetic) extend it.
+//! Parses and applies a JSON Patch (RFC 6902). Two [operations on numbers](arithmetic) extend the standard.
 //!
-//! The libraries for it work on `serde_json::Value`, which rounds long numbers and respells others. Here a number stays text.
+//! Only a key in a linearizable bucket accepts such a patch, so it works on plain JSON text and not on the entries of a
+//! document. [`JsonPatch::parse`] checks the request. The patch is later applied to the stored value, as a whole or not
+//! at all.
+//!
+//! The existing libraries work on `serde_json::Value`, which rounds long numbers and respells others. Here a number
+//! stays text.
 
 mod arithmetic;
 mod decimal;
@@ -22,6 +27,9 @@ use tree::{Node, Tree};
 pub(super) const OPERATIONS_MAX: usize = 1_000;
 /// The maximum number of members and items, together, in the objects and arrays that the paths of a patch lead through.
 pub(super) const PARTS_MAX: usize = 100_000;
+
+/// The members of an operation that have a meaning.
+const KNOWN_MEMBERS: [&str; 6] = ["op", "path", "from", "value", "min", "max"];
 
 type Result<T> = std::result::Result<T, DocumentError>;
 
@@ -53,6 +61,7 @@ pub enum Mismatch {
 
 #[derive(Debug)]
 struct Operation {
+    /// The names in its `path`.
     path: Vec<String>,
     verb: Verb,
 }
@@ -72,15 +81,18 @@ enum Verb {
 impl JsonPatch {
     /// Reads a patch, and refuses one that could not be applied to any value.
     pub fn parse(text: &[u8]) -> Result<Self> {
-        let (mut list, mut operations) = (Cursor::checked(text)?, Vec::new());
+        let mut list = Cursor::checked(text)?;
         if list.peek() != b'[' {
             return Err(DocumentError::BadPatch("it must be an array of operations".into()));
         }
-        list.each(|operation, _| {
+
+        let mut operations = Vec::new();
+        list.each_part(|json, _| {
             if operations.len() == OPERATIONS_MAX {
                 return Err(DocumentError::PatchTooLarge);
             }
-            operations.push(Members::read(operations.len(), operation)?.operation()?);
+            let raw = RawOperation::read(operations.len(), json)?;
+            operations.push(raw.parse()?);
             Ok(())
         })?;
         Ok(Self(operations.into()))
@@ -94,45 +106,48 @@ impl JsonPatch {
     /// Returns the JSON after all operations. It may have `bytes_max` bytes, or as many as it had before.
     pub(super) fn applied_to(&self, stored: Option<&[u8]>, bytes_max: usize) -> Result<Bytes> {
         let bytes_max = bytes_max.max(stored.map_or(0, <[u8]>::len));
-        let stored = stored.map(|text| canonical(Cursor::checked(text)?)).transpose().map_err(|error| match error {
-            DocumentError::BadJson(_) => DocumentError::StoredNotJson,
-            error => error,
-        })?;
-        let mut tree = Tree::new(stored, bytes_max.saturating_mul(2));
+        let stored = stored.map(canonical_stored).transpose()?;
+
+        let copied_bytes_max = bytes_max.saturating_mul(2);
+        let mut tree = Tree::new(stored, copied_bytes_max);
         for (index, operation) in (0..).zip(self.0.iter()) {
             operation.apply(index, &mut tree)?;
         }
+
         let text = tree.into_text().ok_or(DocumentError::PatchFailed(0, Mismatch::NoValue))?;
         if text.len() > bytes_max {
             return Err(DocumentError::TooLarge);
         }
-        // The result has the limits of a document, so that merge patches and additions can go on with it.
+
+        // The result must be within the limits of a document, so that merge patches and increments still work on it.
         Fields::of_document(&text)?;
         Ok(text)
     }
 }
 
 impl Operation {
-    /// RFC 6902, sections 4.1 to 4.6.
+    /// Applies the operation, which has this index in its patch (RFC 6902, sections 4.1 to 4.6).
     fn apply(&self, index: u16, tree: &mut Tree) -> Result<()> {
-        let (path, has_value) = (&self.path, tree.has_value());
+        let path = &self.path;
+
+        // If the key has no value at all, the error says so instead of naming a missing path.
+        let has_value = tree.has_value();
         let failed = |why| DocumentError::PatchFailed(index, if has_value { why } else { Mismatch::NoValue });
-        let added = match &self.verb {
+
+        // All operations except `test` and `remove` end by inserting a node at the path.
+        let inserted = match &self.verb {
             Verb::Test(expected) => {
                 let found = tree.text_at(path)?.ok_or(failed(Mismatch::Path))?;
-                let is_same = spelling::is_same(Some(&found[..]), Some(&expected[..]));
-                return if is_same || mutant("passes every test") { Ok(()) } else { Err(failed(Mismatch::Test)) };
-            }
-            Verb::Number(arithmetic) => {
-                tree.make_objects_above(path)?;
-                let stored = tree.remove(path)?.map(|node| node.text());
-                // An array gets no further item, because an index beyond its end is rather a mistake.
-                if stored.is_none() && !tree.is_member(path)? {
-                    return Err(DocumentError::PatchFailed(index, Mismatch::Path));
+                if mutant("passes every test") {
+                    return Ok(());
                 }
-                Node::Text(arithmetic.applied_to(stored).map_err(|why| DocumentError::PatchFailed(index, why))?)
+                let is_same = spelling::is_same(Some(&found[..]), Some(&expected[..]));
+                return if is_same { Ok(()) } else { Err(failed(Mismatch::Test)) };
             }
-            Verb::Remove => return tree.remove(path)?.map(drop).ok_or(failed(Mismatch::Path)),
+            Verb::Remove => {
+                tree.remove(path)?.ok_or(failed(Mismatch::Path))?;
+                return Ok(());
+            }
             Verb::Add(value) => Node::Text(value.clone()),
             Verb::Replace(value) => {
                 tree.remove(path)?.ok_or(failed(Mismatch::Path))?;
@@ -141,38 +156,67 @@ impl Operation {
             Verb::Copy(from) => Node::Text(tree.text_at(from)?.ok_or(failed(Mismatch::From))?),
             Verb::Move(from) => {
                 let node = tree.remove(from)?.ok_or(failed(Mismatch::From))?;
-                // As text it adds no level to the tree. Otherwise a series of moves could nest nodes until the stack overflows.
-                if path.len() > from.len() { Node::Text(tree.count(node.text())?) } else { node }
+                // A node that moves deeper becomes text, which adds no level to the tree. Otherwise a series of moves
+                // could nest nodes until the stack overflows.
+                if path.len() > from.len() { Node::Text(tree.charge(node.text())?) } else { node }
             }
+            Verb::Number(arithmetic) => self.calculate(arithmetic, index, tree)?,
         };
-        if tree.insert(path, added)? { Ok(()) } else { Err(failed(Mismatch::Path)) }
+
+        if tree.insert(path, inserted)? { Ok(()) } else { Err(failed(Mismatch::Path)) }
+    }
+
+    /// Takes the number at the operation's path out of the tree, and returns the one that replaces it.
+    fn calculate(&self, arithmetic: &Arithmetic, index: u16, tree: &mut Tree) -> Result<Node> {
+        tree.make_objects_above(&self.path)?;
+        let stored = tree.remove(&self.path)?.map(|node| node.text());
+
+        // A missing member is created, but a missing item is not: an index beyond the end of an array is probably a
+        // mistake.
+        if stored.is_none() && !tree.is_member(&self.path)? {
+            return Err(DocumentError::PatchFailed(index, Mismatch::Path));
+        }
+
+        let result = arithmetic.applied_to(stored).map_err(|why| DocumentError::PatchFailed(index, why))?;
+        Ok(Node::Text(result))
     }
 }
 
 /// The members of an operation as it was sent. Unknown ones are ignored (RFC 6902, section 4), except in an extension.
-struct Members<'a> {
+struct RawOperation<'a> {
+    /// The operation's index in the patch, for error messages.
     index: usize,
+    /// The JSON of each of the [`KNOWN_MEMBERS`] that it has.
     known: BTreeMap<String, &'a [u8]>,
-    /// The number of all members.
-    count: usize,
+    /// The number of all members, including unknown and repeated ones.
+    member_count: usize,
 }
 
-impl<'a> Members<'a> {
-    fn read(index: usize, operation: &mut Cursor<'a>) -> Result<Self> {
-        let mut members = Self { index, known: BTreeMap::new(), count: 0 };
-        operation.each(|json, name| {
-            let (name, value) = (name.map(Name::text).transpose()?.map(String::from), json.value());
-            members.count += 1;
-            let name = name.filter(|name| ["op", "path", "from", "value", "min", "max"].contains(&name.as_str()));
-            let repeated = name.filter(|name| members.known.insert(name.clone(), value).is_some());
-            // To the operations of RFC 6902, the bounds are unknown members. An extension counts its members.
-            let repeated = repeated.filter(|name| !matches!(name.as_str(), "min" | "max"));
-            repeated.map_or(Ok(()), |name| Err(members.invalid(&format!("has `{name}` twice"))))
+impl<'a> RawOperation<'a> {
+    fn read(index: usize, json: &mut Cursor<'a>) -> Result<Self> {
+        let mut raw = Self { index, known: BTreeMap::new(), member_count: 0 };
+        json.each_part(|json, name| {
+            let name = name.map(Name::text).transpose()?;
+            raw.add_member(name.as_deref(), json.value())
         })?;
-        Ok(members)
+        Ok(raw)
     }
 
-    fn operation(&self) -> Result<Operation> {
+    fn add_member(&mut self, name: Option<&str>, value: &'a [u8]) -> Result<()> {
+        self.member_count += 1;
+        let Some(name) = name.filter(|name| KNOWN_MEMBERS.contains(name)) else { return Ok(()) };
+        let is_repeated = self.known.insert(name.to_owned(), value).is_some();
+
+        // To the operations of RFC 6902, the bounds are unknown members, which may be repeated. The extensions detect a
+        // repeated bound in `refuse_all_but`.
+        let is_bound = matches!(name, "min" | "max");
+        if is_repeated && !is_bound {
+            return Err(self.invalid(&format!("has `{name}` twice")));
+        }
+        Ok(())
+    }
+
+    fn parse(&self) -> Result<Operation> {
         let verb = match self.text("op").as_deref() {
             Some("add") => Verb::Add(self.value()?),
             Some("remove") => Verb::Remove,
@@ -187,6 +231,7 @@ impl<'a> Members<'a> {
                 return Err(self.invalid(&format!("must be an object whose `op` is {ops}")));
             }
         };
+
         let path = self.pointer("path")?;
         match &verb {
             Verb::Remove if path.is_empty() => Err(self.invalid("removes the whole value; delete the key instead")),
@@ -197,24 +242,38 @@ impl<'a> Members<'a> {
         }
     }
 
+    /// Parses a `rondo-add`.
     fn addition(&self) -> Result<Arithmetic> {
         self.refuse_all_but(&["op", "path", "value", "min", "max"])?;
-        let bound = |name: &str| self.known.get(name).filter(|json| **json != b"null").map(|_| self.number(name));
-        let (min, max) = (bound("min").transpose()?, bound("max").transpose()?);
+
+        let min = self.bound("min")?;
+        let max = self.bound("max")?;
         if min.zip(max).is_some_and(|(min, max)| max.is_below(min)) {
             return Err(self.invalid("has a `min` above its `max`"));
         }
+
         Ok(Arithmetic::Add { amount: self.number("value")?, min, max })
     }
 
+    /// Parses an optional bound. A `null` means that there is none.
+    fn bound(&self, name: &str) -> Result<Option<Decimal>> {
+        match self.known.get(name) {
+            Some(json) if *json != b"null" => self.number(name).map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    /// Parses a `rondo-max`.
     fn maximum(&self) -> Result<Arithmetic> {
         self.refuse_all_but(&["op", "path", "value"])?;
         Ok(Arithmetic::Max(self.number("value")?, self.value()?))
     }
 
-    /// If a misspelt bound were ignored, the stock could fall below it.
+    /// Refuses an operation that has any other member, or has one twice. If a misspelt bound were ignored, a number
+    /// such as a stock level could fall below it.
     fn refuse_all_but(&self, names: &[&str]) -> Result<()> {
-        if names.iter().filter(|name| self.known.contains_key(**name)).count() == self.count {
+        let allowed_count = names.iter().filter(|name| self.known.contains_key(**name)).count();
+        if allowed_count == self.member_count {
             return Ok(());
         }
         Err(self.invalid(&format!("may only have the members {}, each once", names.join(", "))))
@@ -230,7 +289,8 @@ impl<'a> Members<'a> {
     }
 
     fn value(&self) -> Result<Bytes> {
-        canonical(Cursor::of_valid(self.known.get("value").ok_or_else(|| self.invalid("needs a `value`"))?))
+        let json = self.known.get("value").ok_or_else(|| self.invalid("needs a `value`"))?;
+        canonical(Cursor::of_valid(json))
     }
 
     fn pointer(&self, name: &str) -> Result<Vec<String>> {
@@ -245,6 +305,14 @@ impl<'a> Members<'a> {
     fn invalid(&self, why: &str) -> DocumentError {
         DocumentError::BadPatch(format!("the operation at index {} {why}", self.index))
     }
+}
+
+/// The stored value as canonical JSON. A syntax error in it is not an error in the client's body.
+fn canonical_stored(text: &[u8]) -> Result<Bytes> {
+    Cursor::checked(text).and_then(canonical).map_err(|error| match error {
+        DocumentError::BadJson(_) => DocumentError::StoredNotJson,
+        error => error,
+    })
 }
 
 fn canonical(mut value: Cursor<'_>) -> Result<Bytes> {

@@ -1,7 +1,13 @@
-//! The lives of a key (D4). They follow from the [heads](super::head) alone.
+//! Works out which of a document's entries are current, and which have expired.
 //!
-//! A write after the expiry begins a new life, and readers get only the last one. The entries of earlier lives stay until the
-//! replicas agree that these have ended. If a renewal turns up before, two lives overlap, and so they become one.
+//! A key can expire and be written again, and the new document must inherit nothing from the old one (D4). The writes
+//! from one creation to the next expiry are a *life*. Readers get only the last life. The entries of earlier lives stay
+//! until the replicas agree that those lives have ended, because another replica may have renewed the TTL in time. If
+//! such a renewal arrives, the two lives overlap, and become one.
+//!
+//! Lives are not stored. Every read, write and merge derives them from the [heads](super::head), the entries that
+//! stand for the latest writes. A head has a *span*, which says when its life began and when it expires. From cluster
+//! version 8 on it also has a *lineage*, which lists the writes of its life.
 
 use std::cmp::Reverse;
 
@@ -9,83 +15,114 @@ use super::entries::{Entry, Kind};
 use super::head::{Head, Span};
 use crate::{CausalContext, Dot};
 
-/// The last life of a key.
+/// The last life of a key, and the heads of the lives before it.
 #[derive(Debug, Default)]
 pub(super) struct Life {
     pub(super) span: Span,
-    /// The writes of this life that heads with a lineage name.
+    /// The writes of this life, as far as the lineages of its heads list them.
     pub(super) writes: CausalContext,
-    /// A head without a lineage claims all writes from this counter on.
+    /// If the life has a head without a lineage, all writes from this counter on belong to it as well.
     pub(super) since: Option<u64>,
     /// All heads but those of earlier lives.
     pub(super) heads: Vec<Head>,
     /// The earlier lives, the oldest first.
-    pub(super) ended: Vec<Ended>,
+    pub(super) ended: Vec<EndedLife>,
 }
 
+/// An expired predecessor of the document.
 #[derive(Debug)]
-pub(super) struct Ended {
+pub(super) struct EndedLife {
     pub(super) expired_us: u64,
     pub(super) heads: Vec<Head>,
 }
 
 impl Life {
+    /// Divides the heads among these sorted entries into lives.
     pub(super) fn of<'a>(entries: impl Iterator<Item = Entry<'a>> + Clone) -> Self {
-        let mut open = heads(entries);
-        let has_no_lineage = open.iter().all(|head| head.lineage.is_none());
-        let mut life = Self { heads: open.extract_if(.., |head| head.is_deletion).collect(), ..Self::default() };
+        let mut unassigned = read_heads(entries);
+        let has_no_lineage = unassigned.iter().all(|head| head.lineage.is_none());
+
+        let deletions = unassigned.extract_if(.., |head| head.is_deletion).collect();
+        let mut life = Self { heads: deletions, ..Self::default() };
         let deleted_us = life.heads.iter().map(|deletion| deletion.span.born_us).max().unwrap_or(0);
+
+        // If no head has a lineage, nodes of release 0.2 may hold the document too, and must show the same fields.
         if has_no_lineage {
-            // No head has a lineage, so nodes of release 0.2 may hold the document too. They must show the same fields.
-            let last_us = open.iter().map(|head| head.modified_us).max().unwrap_or(0);
-            life.heads.extend(open.extract_if(.., |head| head.span.has_ended(last_us)));
-            life.since = open.is_empty().then_some(0);
-        }
-        open.sort_by_key(|head| (head.span.born_us, Reverse(head.precedence())));
-        while let Some((span, deciding)) = deciding_head(&open).map(|head| (head.span, head.dot)) {
-            let is_later = |head: &Head| head.dot != deciding && span.has_ended(head.written_us());
-            // Any write after the expiry shows that the life has ended: one that has begun the next life, or a delete.
-            let is_last_life = !open.iter().any(is_later) && !span.has_ended(deleted_us);
-            if is_last_life {
-                let since = open.iter().fold(span.since, |since, head| since.min(head.span.since));
-                life.span = Span { born_us: open[0].span.born_us.max(life.earliest_us()), since, ..span };
-                break;
+            let last_write_us = unassigned.iter().map(|head| head.modified_us).max().unwrap_or(0);
+            life.heads.extend(unassigned.extract_if(.., |head| head.span.has_ended(last_write_us)));
+            if unassigned.is_empty() {
+                life.since = Some(0);
             }
-            let heads: Vec<_> = open.extract_if(.., |head| !is_later(head)).collect();
-            assert!(!heads.is_empty(), "the deciding head belongs to its own life, so the loop ends");
-            life.ended.push(Ended { expired_us: span.expires_us, heads });
         }
-        open.iter().for_each(|head| life.take_writes_of(head));
-        life.heads.append(&mut open);
+
+        life.split_off_ended_lives(&mut unassigned, deleted_us);
+
+        for head in &unassigned {
+            life.add_writes_of(head);
+        }
+        life.heads.append(&mut unassigned);
         life
     }
 
-    fn take_writes_of(&mut self, head: &Head) {
+    /// Moves the heads of expired lives from `heads` to `self.ended`, oldest first. Then sets the span of the last
+    /// life, if any heads are left.
+    fn split_off_ended_lives(&mut self, heads: &mut Vec<Head>, deleted_us: u64) {
+        heads.sort_by_key(|head| (head.span.born_us, Reverse(head.precedence())));
+
+        while let Some(deciding) = deciding_head(heads) {
+            let span = deciding.span;
+            let deciding_dot = deciding.dot;
+            let is_after_expiry = |head: &Head| head.dot != deciding_dot && span.has_ended(head.written_us());
+
+            // Any write after the expiry shows that the life has ended: one that has begun the next life, or a delete.
+            let has_ended = heads.iter().any(is_after_expiry) || span.has_ended(deleted_us);
+            if !has_ended {
+                let born_us = heads[0].span.born_us.max(self.earliest_us());
+                let since = heads.iter().fold(span.since, |since, head| since.min(head.span.since));
+                self.span = Span { born_us, since, ..span };
+                return;
+            }
+
+            let ended: Vec<_> = heads.extract_if(.., |head| !is_after_expiry(head)).collect();
+            assert!(!ended.is_empty(), "the deciding head belongs to its own life, so the loop ends");
+            self.ended.push(EndedLife { expired_us: span.expires_us, heads: ended });
+        }
+    }
+
+    /// Counts the writes that a head claims as part of this life.
+    fn add_writes_of(&mut self, head: &Head) {
         let Some(lineage) = &head.lineage else {
-            self.since = Some(self.since.map_or(head.span.since, |since| since.min(head.span.since)));
+            let since = self.since.unwrap_or(u64::MAX);
+            self.since = Some(since.min(head.span.since));
             return;
         };
+
+        // An orphan is a head whose TTL a concurrent write has replaced. It must not claim expired writes (D4):
+        // 1. Ann shortens the TTL, and the document expires.
+        // 2. Bob patches the document at a replica that has missed that, so his lineage lists the old writes.
+        // 3. If those counted as part of his life, readers would get the expired fields back.
         let mut writes = lineage.writes.clone();
         if head.is_orphan {
-            // Ann has shortened the TTL, and the document has expired. Bob's replica has missed that, so his patch names the old
-            // writes as its own life. Readers would get the expired fields back (D4).
-            let ended = self.ended.iter().flat_map(|ended| &ended.heads).filter_map(|head| head.lineage.as_ref());
-            ended.for_each(|ended| writes.subtract(&ended.writes));
+            let ended_heads = self.ended.iter().flat_map(|ended| &ended.heads);
+            for ended in ended_heads.filter_map(|head| head.lineage.as_ref()) {
+                writes.subtract(&ended.writes);
+            }
         }
         self.writes.join(&writes);
     }
 
-    /// The life that a write at this time finds.
+    /// The life that a write at this time finds. If the last life has expired by then, the result is a new, empty one.
     pub(super) fn at(mut self, now_us: u64) -> Self {
         if !self.span.has_ended(now_us) {
             return self;
         }
+
         let heads = self.heads.extract_if(.., |head| !head.is_deletion).collect();
-        self.ended.push(Ended { expired_us: self.span.expires_us, heads });
+        self.ended.push(EndedLife { expired_us: self.span.expires_us, heads });
         Self { heads: self.heads, ended: self.ended, ..Self::default() }
     }
 
-    /// When the earlier lives had ended, in µs since 1970.
+    /// The earliest time at which this life can have begun: the last expiry before it, in µs since 1970.
     pub(super) fn earliest_us(&self) -> u64 {
         self.ended.iter().map(|ended| ended.expired_us).max().unwrap_or(0)
     }
@@ -100,11 +137,14 @@ impl Life {
         self.since.is_some_and(|since| entry.dot.counter >= since) || self.writes.contains(entry.dot)
     }
 
-    /// Whether the write with this dot belongs to an earlier life. A head without a lineage cannot tell, because it claims all
-    /// later writes too.
+    /// Whether the write with this dot belongs to an earlier life. A head without a lineage cannot tell, because it
+    /// claims all later writes too.
     pub(super) fn has_outlived(&self, dot: Dot) -> bool {
-        let mut heads = self.ended.iter().flat_map(|ended| &ended.heads);
-        !self.writes.contains(dot) && heads.any(|head| head.lineage.is_some() && head.claims(dot))
+        if self.writes.contains(dot) {
+            return false;
+        }
+        let mut ended_heads = self.ended.iter().flat_map(|ended| &ended.heads);
+        ended_heads.any(|head| head.lineage.is_some() && head.claims(dot))
     }
 
     /// Whether the entry is a field of this life.
@@ -122,40 +162,63 @@ impl Life {
     }
 }
 
-/// Reads the heads, and finds the orphans among them.
-fn heads<'a>(entries: impl Iterator<Item = Entry<'a>> + Clone) -> Vec<Head> {
-    let entries = entries.take_while(|entry| entry.kind.is_summarized());
-    let mut heads: Vec<_> = entries.clone().filter(|entry| entry.kind.is_head()).flat_map(Head::read).collect();
-    let agreed_us = heads.iter().filter_map(|head| Some(head.lineage.as_ref()?.agreed_us)).max().unwrap_or(0);
-    // After an agreed expiry, a TTL mark may be missing only because another replica has reaped it.
-    for head in heads.iter_mut().filter(|head| head.span.ttl_mark != 0 && !head.span.has_ended(agreed_us)) {
-        if !entries.clone().any(|entry| entry.kind == Kind::TtlMark && entry.dot.counter == head.span.ttl_mark) {
+/// Decodes the heads, and finds the orphans among them: those whose TTL mark a concurrent write has removed.
+fn read_heads<'a>(entries: impl Iterator<Item = Entry<'a>> + Clone) -> Vec<Head> {
+    let heads_and_marks = entries.take_while(|entry| entry.kind.is_summarized());
+    let mut heads: Vec<_> = heads_and_marks.clone().filter(|entry| entry.kind.is_head()).flat_map(Head::read).collect();
+
+    let lineages = heads.iter().filter_map(|head| head.lineage.as_ref());
+    let agreed_us = lineages.map(|lineage| lineage.agreed_us).max().unwrap_or(0);
+
+    for head in &mut heads {
+        // After an expiry that all replicas agree on, a TTL mark may be missing only because one of them has reaped it.
+        if head.span.ttl_mark == 0 || head.span.has_ended(agreed_us) {
+            continue;
+        }
+
+        let is_its_mark = |entry: Entry<'_>| entry.kind == Kind::TtlMark && entry.dot.counter == head.span.ttl_mark;
+        if !heads_and_marks.clone().any(is_its_mark) {
             head.orphan();
         }
     }
     heads
 }
 
-/// The head that decides when the first life ends. The heads are sorted by birth.
+/// The head that decides when the first life among these heads ends. The heads are sorted by the start of their span.
 fn deciding_head(heads: &[Head]) -> Option<&Head> {
-    let last_set = heads.iter().reduce(|deciding, next| {
-        let takes_over = !deciding.span.has_ended(next.span.born_us) && next.precedence() > deciding.precedence();
-        if takes_over { next } else { deciding }
-    });
-    std::iter::successors(last_set, |deciding| outlasting_head(heads, deciding.span)).last()
+    let (mut deciding, later_heads) = heads.split_first()?;
+
+    // Among the heads whose spans overlap, the expiry that was set last wins.
+    for next in later_heads {
+        let overlaps = !deciding.span.has_ended(next.span.born_us);
+        if overlaps && next.precedence() > deciding.precedence() {
+            deciding = next;
+        }
+    }
+
+    while let Some(outlasting) = outlasting_head(heads, deciding.span) {
+        deciding = outlasting;
+    }
+    Some(deciding)
 }
 
-/// A write after the end of this span that has continued its document.
+/// Finds a write that has continued the document after the end of this span. Its longer TTL then counts instead.
 ///
-/// Ann sets a TTL of a minute. Bob sets one of an hour at a replica that is cut off, and patches the document two minutes later.
-/// If his patch began another life, that would have the old fields except for those that Ann's side has replaced (D5).
+/// 1. Ann sets a TTL of a minute.
+/// 2. Bob sets a TTL of an hour at a replica that is cut off, and patches the document there two minutes later.
+/// 3. If his patch began another life, that life would have the old fields, except for those that were replaced on
+///    Ann's side. Readers would get only a part of an object (D5).
 fn outlasting_head(heads: &[Head], span: Span) -> Option<&Head> {
-    let is_later = |head: &&Head| span.has_ended(head.written_us());
-    let continues = |later: &&Head| {
+    let is_after_expiry = |head: &Head| span.has_ended(head.written_us());
+
+    let continues_life = |later: &&Head| {
         let creates_document = later.is_orphan || span.has_ended(later.span.born_us);
         let lasts_longer = !later.span.has_ended(span.expires_us);
-        let builds_on_this_life = || heads.iter().any(|head| !is_later(&head) && head.shares_writes_with(later));
-        !creates_document && lasts_longer && builds_on_this_life()
+        if creates_document || !lasts_longer {
+            return false;
+        }
+        heads.iter().any(|head| !is_after_expiry(head) && head.shares_writes_with(later))
     };
-    heads.iter().filter(is_later).filter(continues).max_by_key(|head| head.precedence())
+
+    heads.iter().filter(|head| is_after_expiry(head)).filter(continues_life).max_by_key(|head| head.precedence())
 }

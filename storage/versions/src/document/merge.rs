@@ -1,21 +1,34 @@
-//! Merges two copies of a document. An entry stays if both have it, or if the copy that lacks it has not seen it.
+//! Merges two copies of a document, for example during replication or repair.
 //!
-//! Two kinds of entries go although the other copy has not seen them: what it has replaced of their [duplicate](super::duplicates) (V11),
-//! and the fragment that a PUT would leave of an object that it has removed (D5). Such a loss spreads like any other removal.
+//! The basic rule is that an entry stays if both copies have it, or if the copy that lacks it has not seen it. In two
+//! cases an entry goes although the other copy has not seen it. Such a loss then spreads like any other removal.
+//!
+//! The first case is a request that two replicas have carried out. If one copy has replaced what its attempt wrote, the
+//! entries of the [duplicate](super::duplicates) attempt go too (V11).
+//!
+//! The second case takes most of this file. A PUT with a context is *partial*: it writes only what its client has
+//! changed.
+//!
+//! 1. Ann changes `count` in `{"count":1,"price":3}`, and her PUT writes only that.
+//! 2. Bob deletes the document at another replica. His delete has not seen her entry.
+//! 3. By the basic rule, readers would get `{"count":2}`.
+//!
+//! The object is then *torn*, and Ann's entry is a *fragment*. An object must be whole or gone (D5), so the merge drops
+//! the fragment. That also applies to expired predecessors of the document, which the code calls ended *lives*.
 
 use std::cell::LazyCell;
 
 use rondo_simulation::{mutant, reached};
 
-use super::entries::{self, Entry, Kind};
+use super::entries::{self, Entry, Kind, Presence};
 use super::head::fields_dot;
 use super::life::Life;
 use super::{Document, duplicates, path};
-use crate::{CausalContext, Dot, Object, Receipts};
+use crate::{CausalContext, Dot, Object, Receipt, Receipts};
 
-/// One of two copies that meet.
+/// One of the two copies in a merge.
 #[derive(Clone, Copy)]
-pub(super) struct Side<'a> {
+pub(super) struct MergeSide<'a> {
     pub(super) entries: &'a [Entry<'a>],
     pub(super) context: &'a CausalContext,
 }
@@ -23,22 +36,30 @@ pub(super) struct Side<'a> {
 impl Object {
     /// [`merge`](Self::merge) within one generation, if one of the two is a document. `receipts` are those of both.
     pub(crate) fn merge_document(&mut self, other: &Self, mut receipts: Receipts) {
-        let (own, theirs) = (self.as_document(), other.as_document());
+        let own = self.as_document();
+        let theirs = other.as_document();
         let mut merged = own.united(&self.context, theirs, &other.context);
-        // The length after concurrent writes is not known without their entries.
+
+        // If either copy is a summary, so is the result. It has the JSON length of the newer copy. After concurrent
+        // writes the length cannot be known without the fields, and the larger one is taken.
         let summarized = match (self.context.covers(&other.context), other.context.covers(&self.context)) {
             (true, false) => own.summarized.or(theirs.summarized),
             (false, true) => theirs.summarized.or(own.summarized),
             _ => own.summarized.max(theirs.summarized),
         };
-        let (own, theirs) = (own.entries.to_vec(), theirs.entries.to_vec());
+
+        let own_entries = own.entries.to_vec();
+        let their_entries = theirs.entries.to_vec();
         if summarized.is_none() {
-            let own = Side { entries: &own, context: &self.context };
-            let theirs = Side { entries: &theirs, context: &other.context };
+            let own = MergeSide { entries: &own_entries, context: &self.context };
+            let theirs = MergeSide { entries: &their_entries, context: &other.context };
             duplicates::drop_replaced(&mut merged, own, theirs, &mut receipts);
-            let lost = [own.fragments(theirs, &merged, &receipts), theirs.fragments(own, &merged, &receipts)];
-            merged.retain(|entry| lost.iter().all(|lost| lost.binary_search(entry).is_err()));
+
+            let own_fragments = own.fragments(theirs, &merged, &receipts);
+            let their_fragments = theirs.fragments(own, &merged, &receipts);
+            merged.retain(|entry| !contains(&own_fragments, entry) && !contains(&their_fragments, entry));
         }
+
         let merged = Document { entries: merged.into_iter().collect(), summarized };
         self.context.join(&other.context);
         self.set_receipts(&receipts);
@@ -50,181 +71,248 @@ impl Object {
         self.as_document().replaced(known, other.as_document()).next().is_some()
     }
 
-    /// [`drop_replaced`](Self::drop_replaced) for a document.
+    /// [`drop_replaced`](Self::drop_replaced) for a document: removes the entries that `held` has replaced, given that
+    /// `held` has seen all that `known` covers. Returns whether there were any.
     pub(crate) fn drop_replaced_entries(&mut self, known: &CausalContext, held: &Self) -> bool {
-        let (own, theirs) = (self.as_document(), held.as_document());
+        let own = self.as_document();
+        let theirs = held.as_document();
         let mut lost: Vec<_> = own.replaced(known, theirs).collect();
         if lost.is_empty() {
             return false;
         }
-        // The merge that follows could no longer tell that an object is torn.
-        let (entries, held_entries, mut context) =
-            (own.entries.to_vec(), theirs.entries.to_vec(), held.context.clone());
-        context.join(known);
+
+        let own_entries = own.entries.to_vec();
+        let their_entries = theirs.entries.to_vec();
+        let mut their_context = held.context.clone();
+        their_context.join(known);
+
+        // Fragments must go now. Once the replaced entries are gone, the merge that follows could no longer tell that
+        // an object is torn.
         if theirs.summarized.is_none() {
-            let (merged, receipts) = (own.united(&self.context, theirs, &context), self.receipts_with(held));
-            let (own, theirs) = (
-                Side { entries: &entries, context: &self.context },
-                Side { entries: &held_entries, context: &context },
-            );
-            lost.extend(own.fragments(theirs, &merged, &receipts.unwrap_or_default()));
+            let merged = own.united(&self.context, theirs, &their_context);
+            let receipts = self.receipts_with(held).unwrap_or_default();
+            let own = MergeSide { entries: &own_entries, context: &self.context };
+            let theirs = MergeSide { entries: &their_entries, context: &their_context };
+            lost.extend(own.fragments(theirs, &merged, &receipts));
             lost.sort_unstable();
         }
-        let entries = own.entries.iter().filter(|entry| lost.binary_search(entry).is_err()).collect();
+
+        let entries = own.entries.iter().filter(|entry| !contains(&lost, entry)).collect();
         self.set_document(Document { entries, summarized: own.summarized });
         true
     }
 }
 
 impl Document {
+    /// Merges the entries by the basic rule: an entry goes if the copy that lacks it has seen it.
     fn united<'a>(&'a self, context: &CausalContext, other: &'a Self, other_context: &CausalContext) -> Vec<Entry<'a>> {
-        let kept = self.entries.beside(&other.entries).filter_map(|pair| match pair {
-            (Some(own), None) => (!other_context.contains(own.dot) || mutant("unites documents")).then_some(own),
-            (None, Some(theirs)) => (!context.contains(theirs.dot)).then_some(theirs),
-            (both, _) => both,
-        });
-        kept.collect()
+        let keeps_removed = mutant("unites documents");
+
+        let mut merged = Vec::new();
+        for presence in self.entries.compared_with(&other.entries) {
+            match presence {
+                Presence::Both(entry) => merged.push(entry),
+                Presence::OnlyOwn(entry) if keeps_removed => merged.push(entry),
+                Presence::OnlyOwn(entry) if !other_context.contains(entry.dot) => merged.push(entry),
+                Presence::OnlyOther(entry) if !context.contains(entry.dot) => merged.push(entry),
+                Presence::OnlyOwn(_) | Presence::OnlyOther(_) => {}
+            }
+        }
+        merged
     }
 
     /// The entries here that `other` lacks although `known` covers them.
     fn replaced<'a>(&'a self, known: &'a CausalContext, other: &'a Self) -> impl Iterator<Item = Entry<'a>> {
-        let only_here =
-            self.entries.beside(&other.entries).filter_map(|(own, theirs)| own.filter(|_| theirs.is_none()));
-        only_here
-            .filter(|entry| known.contains(entry.dot) && (entry.kind.is_summarized() || other.summarized.is_none()))
+        let only_here = self.entries.compared_with(&other.entries).filter_map(|presence| match presence {
+            Presence::OnlyOwn(entry) => Some(entry),
+            Presence::OnlyOther(_) | Presence::Both(_) => None,
+        });
+
+        // A summary lacks all fields, whether they were replaced or not.
+        let other_would_have = |entry: &Entry<'_>| entry.kind.is_summarized() || other.summarized.is_none();
+        only_here.filter(move |entry| known.contains(entry.dot) && other_would_have(entry))
     }
 }
 
-impl<'a> Side<'a> {
-    /// What PUTs on this side have changed in objects that the other side has removed, sorted.
-    ///
-    /// Ann changes `count` in `{"count":1,"price":3}`, and her PUT writes only that. Bob deletes the document at another replica. His
-    /// delete has not seen her entry, so by the usual rule readers would get `{"count":2}` (D5).
-    fn fragments(self, other: Side<'_>, merged: &[Entry<'_>], receipts: &Receipts) -> Vec<Entry<'a>> {
-        let has_duplicate_there = |dot| {
-            let mut attempts =
-                receipts.duplicates().filter(|all| all.iter().any(|it| fields_dot(it.dot) == dot)).flatten();
-            attempts.any(|attempt| other.context.contains(attempt.dot))
-        };
-        let partial =
-            entries_of_partial_puts(self.entries, |it| !other.context.contains(it.dot) && !has_duplicate_there(it.dot));
+impl<'a> MergeSide<'a> {
+    /// What partial PUTs on this side have written in objects that the other side has removed, sorted.
+    fn fragments(self, other: MergeSide<'_>, merged: &[Entry<'_>], receipts: &Receipts) -> Vec<Entry<'a>> {
+        let partial = entries_of_partial_puts(self.entries, |mark| !other.has_seen_request(mark.dot, receipts));
         if partial.is_empty() {
             return Vec::new();
         }
+
         let mut lost = self.shown_fragments(other, &partial, merged);
         lost.extend(self.hidden_fragments(other, &partial, merged));
         lost.sort_unstable();
         lost
     }
 
-    /// The fragments in ended lives. Such a life may turn out to be renewed, and no later merge could tell that it is torn.
-    fn hidden_fragments(self, other: Side<'_>, partial: &[Entry<'a>], merged: &[Entry<'_>]) -> Vec<Entry<'a>> {
-        let (life, mut lost) = (Life::of(self.entries.iter().copied()), Vec::new());
-        for ended in &life.ended {
-            let has = |it: &Entry<'_>| !life.has(it) && ended.heads.iter().any(|head| head.claims(it.dot));
-            let is_lost = |it: &Entry<'_>| it.kind.is_field() && has(it) && !entries::has_field(merged, it.path, has);
-            let partial = || partial.iter().copied().filter(has);
-            let mut torn = path::enclosing(partial().map(|entry| entry.path));
-            torn.retain(|object| {
-                self.is_removed(object, other, merged, has)
-                    && self.entries[entries::within(self.entries, object)].iter().any(is_lost)
-            });
-            lost.extend(partial().filter(|entry| torn.iter().any(|object| entry.path.starts_with(object))));
+    /// Whether this side has seen the write with this dot, or another attempt of the same request.
+    fn has_seen_request(self, dot: Dot, receipts: &Receipts) -> bool {
+        if self.context.contains(dot) {
+            return true;
         }
-        lost
+
+        let is_its_request = |attempts: &&[Receipt]| attempts.iter().any(|attempt| fields_dot(attempt.dot) == dot);
+        let mut attempts = receipts.duplicates().filter(is_its_request).flatten();
+        attempts.any(|attempt| self.context.contains(attempt.dot))
     }
 
-    /// The fragments among the entries of `partial` PUTs, if an object of the last life is torn.
-    fn shown_fragments(self, other: Side<'_>, partial: &[Entry<'a>], merged: &[Entry<'_>]) -> Vec<Entry<'a>> {
-        let is_present = in_last_life(self.entries, merged);
+    /// The fragments in ended lives. Such a life may turn out to be renewed, and no later merge could tell that it is
+    /// torn.
+    fn hidden_fragments(self, other: MergeSide<'_>, partial: &[Entry<'a>], merged: &[Entry<'_>]) -> Vec<Entry<'a>> {
+        let life = Life::of(self.entries.iter().copied());
+        let mut fragments = Vec::new();
+
+        for ended in &life.ended {
+            let belongs = |entry: &Entry<'_>| !life.has(entry) && ended.heads.iter().any(|head| head.claims(entry.dot));
+            let is_lost_field = |entry: &Entry<'_>| {
+                entry.kind.is_field() && belongs(entry) && !entries::has_field(merged, entry.path, belongs)
+            };
+            let partial = partial.iter().copied().filter(belongs);
+
+            let mut torn = path::enclosing(partial.clone().map(|entry| entry.path));
+            torn.retain(|object| {
+                self.is_removed(object, other, merged, belongs)
+                    && entries::within(self.entries, object).iter().any(is_lost_field)
+            });
+
+            fragments.extend(partial.filter(|entry| is_within_any(entry.path, &torn)));
+        }
+        fragments
+    }
+
+    /// The fragments among the entries of `partial` PUTs, if an object that readers get is torn.
+    fn shown_fragments(self, other: MergeSide<'_>, partial: &[Entry<'a>], merged: &[Entry<'_>]) -> Vec<Entry<'a>> {
+        let is_current = in_last_life(self.entries, merged);
         let is_removed = |path: &[u8]| {
-            self.is_removed(path, other, merged, |_| true) || !entries::has_field(other.entries, path, &is_present)
+            self.is_removed(path, other, merged, |_| true) || !entries::has_field(other.entries, path, &is_current)
         };
+
         let torn = torn_objects(partial, self.entries, merged, is_removed);
         if torn.is_empty() {
             return Vec::new();
         }
         reached("dropped fragments");
-        let is_torn = |path: &[u8]| torn.iter().any(|object| path.starts_with(object));
+
+        // An object can stay whole although it is inside a torn one. Its members are not fragments.
         let mut whole = path::enclosing(partial.iter().map(|entry| entry.path));
         whole.retain(|object| self.stays_whole(object, partial, merged));
-        let is_kept = |entry: &Entry<'_>| path::parent(entry.path).is_some_and(|it| whole.binary_search(&it).is_ok());
-        let mut lost = Vec::from_iter(partial.iter().copied().filter(|entry| is_torn(entry.path) && !is_kept(entry)));
-        // An object whose last members go is not left empty.
-        for object in path::enclosing(lost.iter().map(|entry| entry.path)).into_iter().rev().filter(|it| is_torn(it)) {
-            let is_member = |it: &Entry<'_>| it.path != object && it.kind.is_field() && lost.binary_search(it).is_err();
-            if !merged[entries::within(merged, object)].iter().any(is_member) {
-                for entry in entries::here(self.entries, object).iter().filter(|entry| entry.kind == Kind::Object) {
-                    lost.insert(lost.partition_point(|it| it < entry), *entry);
-                }
-            }
-        }
-        lost
+        let is_in_whole_object =
+            |path: &[u8]| path::parent(path).is_some_and(|parent| whole.binary_search(&parent).is_ok());
+
+        let is_fragment = |entry: &Entry<'_>| is_within_any(entry.path, &torn) && !is_in_whole_object(entry.path);
+        let mut fragments = Vec::from_iter(partial.iter().copied().filter(is_fragment));
+
+        self.add_emptied_objects(&mut fragments, &torn, merged);
+        fragments
     }
 
-    /// Whether the other side has removed an object. `counts` can rule out the entries of other lives.
+    /// Adds the objects whose last members are among the sorted `fragments`, so that they are not left empty.
+    fn add_emptied_objects(self, fragments: &mut Vec<Entry<'a>>, torn: &[&[u8]], merged: &[Entry<'_>]) {
+        let objects = path::enclosing(fragments.iter().map(|entry| entry.path));
+
+        // Inner objects come first, because each may be the last member of the one around it.
+        for object in objects.into_iter().rev().filter(|object| is_within_any(object, torn)) {
+            let is_remaining_member =
+                |entry: &Entry<'_>| entry.path != object && entry.kind.is_field() && !contains(fragments, entry);
+            if entries::within(merged, object).iter().any(is_remaining_member) {
+                continue;
+            }
+
+            for entry in entries::at(self.entries, object).iter().filter(|entry| entry.kind == Kind::Object) {
+                let index = fragments.partition_point(|fragment| fragment < entry);
+                fragments.insert(index, *entry);
+            }
+        }
+    }
+
+    /// Whether the other side has removed an object: either one of the object's own entries does not survive the merge,
+    /// or the other side has a removal mark that this side has not seen. Only entries for which `counts` holds are
+    /// used.
     fn is_removed(
         self,
         object: &[u8],
-        other: Side<'_>,
+        other: MergeSide<'_>,
         merged: &[Entry<'_>],
         counts: impl Fn(&Entry<'_>) -> bool,
     ) -> bool {
-        let is_gone = |it: &Entry<'_>| it.kind == Kind::Object && counts(it) && merged.binary_search(it).is_err();
-        entries::here(self.entries, object).iter().any(is_gone)
-            || is_marked_removed(other.entries, object, |dot| !self.context.contains(dot))
+        let is_gone = |entry: &Entry<'_>| entry.kind == Kind::Object && counts(entry) && !contains(merged, entry);
+        if entries::at(self.entries, object).iter().any(is_gone) {
+            return true;
+        }
+        is_marked_removed(other.entries, object, |dot| !self.context.contains(dot))
     }
 
-    /// Whether a write that the removal has not seen has made the object too, and it has lost none of its own values.
+    /// Whether an object survives whole: another write that the removal has not seen has created it too, and it has
+    /// lost none of its own values.
     fn stays_whole(self, object: &[u8], partial: &[Entry<'_>], merged: &[Entry<'_>]) -> bool {
-        let is_made_by_another = |it: &Entry<'_>| {
-            let stays = || merged.binary_search(it).is_ok();
-            it.kind == Kind::Object && partial.binary_search(it).is_err() && stays()
-        };
-        if !entries::here(self.entries, object).iter().any(is_made_by_another) {
+        let is_made_by_another =
+            |entry: &Entry<'_>| entry.kind == Kind::Object && !contains(partial, entry) && contains(merged, entry);
+        if !entries::at(self.entries, object).iter().any(is_made_by_another) {
             return false;
         }
-        let is_present = in_last_life(self.entries, merged);
-        let is_own_value =
-            |it: &&Entry<'_>| it.kind.is_field() && it.kind != Kind::Object && path::parent(it.path) == Some(object);
-        let values = self.entries[entries::within(self.entries, object)].iter().filter(is_own_value);
-        values.filter(|it| is_present(it)).all(|it| entries::has_field(merged, it.path, &is_present))
+
+        let is_current = in_last_life(self.entries, merged);
+        let is_own_value = |entry: &&Entry<'_>| {
+            entry.kind.is_field() && entry.kind != Kind::Object && path::parent(entry.path) == Some(object)
+        };
+
+        let values = entries::within(self.entries, object).iter().filter(is_own_value);
+        values.filter(|value| is_current(value)).all(|value| entries::has_field(merged, value.path, &is_current))
     }
 }
 
-/// Whether an unseen write has removed this object, or one around it.
+/// Whether an unseen write has left a removal mark on this object, or on one around it.
 pub(super) fn is_marked_removed(entries: &[Entry<'_>], object: &[u8], is_unseen: impl Fn(Dot) -> bool) -> bool {
-    let mut around = path::ancestors(object).chain([object]).flat_map(|path| entries::here(entries, path));
+    let mut around = path::ancestors_and_self(object).flat_map(|path| entries::at(entries, path));
     around.any(|entry| entry.kind == Kind::ObjectRemoved && is_unseen(entry.dot))
 }
 
-/// The entries of those unseen PUTs that have written only what their clients had changed.
+/// The fields and metadata that unseen partial PUTs have written. `is_unseen` gets the mark that each such PUT leaves.
 pub(super) fn entries_of_partial_puts<'a>(
     entries: &[Entry<'a>],
     is_unseen: impl Fn(&Entry<'_>) -> bool,
 ) -> Vec<Entry<'a>> {
-    let marks = entries::here(entries, &[]).iter().filter(|entry| entry.kind == Kind::PartialPut && is_unseen(entry));
+    let marks = entries::at(entries, &[]).iter().filter(|entry| entry.kind == Kind::PartialPut && is_unseen(entry));
     let puts: Vec<Dot> = marks.map(|mark| mark.dot).collect();
+
     entries.iter().copied().filter(|entry| entry.is_replaceable() && puts.binary_search(&entry.dot).is_ok()).collect()
 }
 
-/// The removed objects around the entries of `partial` PUTs that have lost a member.
+/// The objects that a write or a merge tears. Such an object encloses an entry of a `partial` PUT, is removed, and has
+/// a member in `before` that it lacks in `after`.
 pub(super) fn torn_objects<'a>(
     partial: &[Entry<'a>],
     before: &[Entry<'_>],
     after: &[Entry<'_>],
     is_removed: impl Fn(&[u8]) -> bool,
 ) -> Vec<&'a [u8]> {
-    let (life, is_present) = (LazyCell::new(|| Life::of(before.iter().copied())), in_last_life(before, after));
-    let is_lost = |entry: &Entry<'_>| life.shows(entry) && !entries::has_field(after, entry.path, &is_present);
+    if mutant("keeps fragments") {
+        return Vec::new();
+    }
+
+    let life = LazyCell::new(|| Life::of(before.iter().copied()));
+    let is_current = in_last_life(before, after);
+    let is_lost = |entry: &Entry<'_>| life.shows(entry) && !entries::has_field(after, entry.path, &is_current);
+
     let mut objects = path::enclosing(partial.iter().map(|entry| entry.path));
-    objects.retain(|path| is_removed(path) && before[entries::within(before, path)].iter().any(is_lost));
-    if mutant("keeps fragments") { Vec::new() } else { objects }
+    objects.retain(|object| is_removed(object) && entries::within(before, object).iter().any(is_lost));
+    objects
 }
 
-/// Tells whether an entry belongs to the last life before or after a change. A field of an expired life is still stored, but
-/// it does not make up for a member that an object loses.
+/// Returns a test of whether an entry belongs to the last life, either before or after a change. An expired field is
+/// still stored, but it does not make up for a member that an object loses.
 fn in_last_life(before: &[Entry<'_>], after: &[Entry<'_>]) -> impl Fn(&Entry<'_>) -> bool {
     let lives = LazyCell::new(move || [Life::of(before.iter().copied()), Life::of(after.iter().copied())]);
     move |entry| lives.iter().any(|life| life.has(entry))
+}
+
+fn contains(sorted: &[Entry<'_>], entry: &Entry<'_>) -> bool {
+    sorted.binary_search(entry).is_ok()
+}
+
+fn is_within_any(path: &[u8], objects: &[&[u8]]) -> bool {
+    objects.iter().any(|object| path.starts_with(object))
 }

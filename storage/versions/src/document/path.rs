@@ -1,7 +1,8 @@
-//! The path to a field, in a form in which the order of the bytes is that of the names.
+//! The path to a field, encoded so that paths sort bytewise in the order of their names.
 //!
-//! Each byte of a name is raised by one, which UTF-8 has room for, and a zero ends the name. So everything below a path
-//! begins with it, and directly follows it.
+//! Each byte of a name is raised by one, which UTF-8 has room for, and a zero ends the name. For example, `/a/b` is
+//! stored as `b\0c\0`, and the whole document has the empty path. So everything below a path begins with that path,
+//! and directly follows it in a sorted list. One encoded name with its zero is called a *step*.
 
 use super::{DEPTH_MAX, DocumentError, PATH_BYTES_MAX};
 
@@ -12,9 +13,14 @@ pub struct Path(pub(super) Vec<u8>);
 impl Path {
     /// Reads the names in a JSON Pointer (RFC 6901). `None` if the text is not one.
     pub fn names_of(pointer: &str) -> Option<Vec<String>> {
-        let is_escaped = pointer.split('~').skip(1).all(|rest| rest.starts_with(['0', '1']));
-        let names = pointer.split('/').skip(1).map(|name| name.replace("~1", "/").replace("~0", "~"));
-        (is_escaped && (pointer.is_empty() || pointer.starts_with('/'))).then(|| names.collect())
+        let has_valid_escapes = pointer.split('~').skip(1).all(|rest| rest.starts_with(['0', '1']));
+        let starts_at_root = pointer.is_empty() || pointer.starts_with('/');
+        if !has_valid_escapes || !starts_at_root {
+            return None;
+        }
+
+        let names = pointer.split('/').skip(1);
+        Some(names.map(|name| name.replace("~1", "/").replace("~0", "~")).collect())
     }
 
     /// The path with these names.
@@ -22,8 +28,11 @@ impl Path {
         if names.len() > DEPTH_MAX {
             return Err(DocumentError::TooDeep);
         }
+
         let mut path = Vec::new();
-        names.iter().try_for_each(|name| push(&mut path, name))?;
+        for name in names {
+            push(&mut path, name)?;
+        }
         Ok(Self(path))
     }
 
@@ -33,21 +42,23 @@ impl Path {
     }
 }
 
+/// Appends a name to an encoded path.
 pub(super) fn push(path: &mut Vec<u8>, name: &str) -> Result<(), DocumentError> {
     if path.len() + name.len() >= PATH_BYTES_MAX {
         return Err(DocumentError::PathTooLong);
     }
     debug_assert!(path.last().is_none_or(|last| *last == 0), "the name before has its end");
+
     path.extend(name.bytes().map(|byte| byte + 1).chain([0]));
     Ok(())
 }
 
-/// The names in a path, each with its end.
+/// The encoded names in a path, each with its closing zero.
 pub(super) fn steps(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     path.split_inclusive(|byte| *byte == 0)
 }
 
-/// The UTF-8 of a step's name.
+/// Decodes a step into the UTF-8 of its name. The closing zero is dropped.
 pub(super) fn name(step: &[u8]) -> impl Iterator<Item = u8> {
     step.iter().filter_map(|byte| byte.checked_sub(1))
 }
@@ -57,23 +68,39 @@ pub(super) fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     (0..path.len()).filter(|&end| end == 0 || path[end - 1] == 0).map(|end| &path[..end])
 }
 
+/// The [`ancestors`] of a path, followed by the path itself.
+pub(super) fn ancestors_and_self(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    ancestors(path).chain([path])
+}
+
 pub(super) fn parent(path: &[u8]) -> Option<&[u8]> {
     ancestors(path).last()
 }
 
-/// The paths of the objects that enclose any of these fields, sorted.
+/// The paths of the objects that enclose any of these fields, sorted and without repeats.
 pub(super) fn enclosing<'a>(fields: impl Iterator<Item = &'a [u8]>) -> Vec<&'a [u8]> {
-    let (mut objects, mut before) = (Vec::new(), &[][..]);
+    let mut objects = Vec::new();
+    let mut previous: &[u8] = &[];
     for field in fields {
-        objects.extend(ancestors(field).filter(|object| object.len() >= before.len() || !before.starts_with(object)));
-        before = field;
+        // The objects that also enclose the previous field are in the list already.
+        let encloses_previous = |object: &[u8]| object.len() < previous.len() && previous.starts_with(object);
+        objects.extend(ancestors(field).filter(|object| !encloses_previous(object)));
+        previous = field;
     }
+
     objects.sort_unstable();
     objects.dedup();
     objects
 }
 
+/// Converts an encoded path to a JSON Pointer.
 pub(super) fn pointer(path: &[u8]) -> String {
-    let escaped = |step| String::from_utf8_lossy(&Vec::from_iter(name(step))).replace('~', "~0").replace('/', "~1");
-    steps(path).flat_map(|step| ["/".to_owned(), escaped(step)]).collect()
+    let mut pointer = String::new();
+    for step in steps(path) {
+        let utf8 = Vec::from_iter(name(step));
+        let escaped = String::from_utf8_lossy(&utf8).replace('~', "~0").replace('/', "~1");
+        pointer.push('/');
+        pointer.push_str(&escaped);
+    }
+    pointer
 }

@@ -1,7 +1,18 @@
-//! What a client has seen of a document, as hashes and notes that travel with its context (D3). Bytes: `docs/internals/formats.md`.
+//! The *seen fields*: a record of what a client has read of a document. Bytes: `docs/internals/formats.md`.
 //!
-//! A context says which writes the client has seen, but not their values, and the coordinator has lost those that were
-//! replaced since. Without the hashes it could not tell a field that the client adds from one that another has removed.
+//! A PUT with a context must write only what its client has changed (D3). The context says which writes the client has
+//! seen, but not their values, and the coordinator no longer has the values that were replaced since. With the context
+//! alone, it could not tell a field that the client adds from one that another client has removed.
+//!
+//! So a response puts the seen fields into the context token, and the client's next write brings them back. They have
+//! two parts:
+//!
+//! - The **hashes** of the values that the client has read (`seen_fields/hashes.rs`).
+//! - A list of **notes**, each an id and a number. One kind of note has the total of a *run*, which is one storage
+//!   instance's share of a counter. Another has the number of entries of an object, if that is not the usual one. The
+//!   remaining kinds are the constants below.
+//!
+//! A token is limited in size, so notes can be left out. The methods of [`SeenFields`] say what is known in that case.
 
 mod hashes;
 
@@ -16,28 +27,32 @@ use super::path;
 use super::shown::{self, Node, leaves};
 use crate::wire::{self, Reader, Sink, from_zigzag, zigzag};
 use crate::{CausalContext, Metadata};
-pub(super) use hashes::Verdict;
+pub(super) use hashes::ValueChange;
 use hashes::{HASHES_MAX, Hashes};
 
-/// A sight gets no further notes once it would have this length with short hashes. The rest of a token is for the context.
+/// No further notes are added once the seen fields would have this length with short hashes. The rest of a token is for
+/// the context.
 const BYTES_MAX: usize = 2_000;
-/// The bytes that a sight with long hashes shares with its context and the user's metadata. They take 3,340 characters in the
-/// head of a response. A default nginx answers 502 if the whole head has more than 4,096.
+/// The bytes that seen fields with long hashes share with their context and the user's metadata. They take 3,340
+/// characters in the response headers. By default, nginx responds with 502 if all headers together have more than
+/// 4,096.
 const SHARED_BYTES: usize = 2_480;
 
-/// The notes with a lower id have the total of a [run](super::counter::Run::id). This one has the number of values.
+/// The id of the note with the number of values. Every lower id is that of a [run](super::counter::Run::id).
 const VALUES: u64 = 1 << 63;
-/// This note says that no other one was left out.
+/// Says that no note was left out.
 const COMPLETE: u64 = VALUES + 1;
-/// This one says that the context covers increments, or their removal, of runs that have no note.
+/// Says that the context covers increments, or their removal, in runs that have no note.
 const FURTHER_RUNS: u64 = VALUES + 2;
-/// This one has the expiry time of a document that the client was told has expired.
+/// Has the expiry time of the document, if the client was told that it has expired.
 const EXPIRED: u64 = VALUES + 3;
-/// This one says that the context has writes of an ended life with counters. The totals of those are not known.
+/// Says that the context covers an expired predecessor of the document, with counters whose totals are not known.
 const HIDDEN_RUNS: u64 = VALUES + 4;
-/// This one is the last. A context follows it: the writes of the document that the client got, without those of ended lives.
+/// Ends the notes. A context follows instead of a number: the writes of the document that the client got, without those
+/// of its expired predecessors.
 const LAST_LIFE: u64 = VALUES + 5;
 
+/// The decoded seen fields of a request.
 #[derive(Debug, Default)]
 pub(super) struct SeenFields {
     hashes: Hashes,
@@ -46,77 +61,96 @@ pub(super) struct SeenFields {
     last_life: Option<CausalContext>,
 }
 
-/// What a response has room for.
+/// Which hashes a response can carry.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Room {
+pub(super) enum HashBudget {
     ShortHashes,
     /// Long hashes and notes, in this many bytes.
     LongHashes(usize),
 }
 
-impl Room {
-    /// The room in a response that also has this context and this metadata.
-    pub(super) fn beside(version: ClusterVersion, seen: &CausalContext, metadata: &Metadata) -> Self {
+impl HashBudget {
+    /// The budget in a response that also has this context and this metadata.
+    pub(super) fn for_response(version: ClusterVersion, seen: &CausalContext, metadata: &Metadata) -> Self {
         if version < ClusterVersion::LONG_HASHES {
             return Self::ShortHashes;
         }
+
         let header = "Rondo-Meta-: \r\n".len();
         let characters: usize = metadata.user.iter().map(|(name, value)| header + name.len() + value.len()).sum();
+
         // Four characters of a token hold three bytes.
-        Self::LongHashes(SHARED_BYTES.saturating_sub(seen.encoded_len() + characters * 3 / 4))
+        let metadata_bytes = characters * 3 / 4;
+        Self::LongHashes(SHARED_BYTES.saturating_sub(seen.encoded_len() + metadata_bytes))
     }
 }
 
-/// Encodes the sight of a client that has sent these fields.
-pub(super) fn of_fields(fields: &[Entry<'_>], room: Room) -> Vec<u8> {
-    encode(&shown::nodes(fields), std::iter::empty(), None, room)
+/// Encodes the seen fields of a client that has sent these fields.
+pub(super) fn of_fields(fields: &[Entry<'_>], budget: HashBudget) -> Vec<u8> {
+    encode(&shown::nodes(fields), std::iter::empty(), None, budget)
 }
 
-/// Completes the sight for the answer to a write, if the document [has counters](crate::Object::has_counters).
+/// Completes the seen fields for the response to a write, if the document [has counters](crate::Object::has_counters).
 pub fn note_counters(seen_fields: &mut Vec<u8>) {
+    // The notes follow the hashes, so an empty list of hashes has to come first.
     if seen_fields.is_empty() {
         seen_fields.put_varint(0);
     }
-    seen_fields.put_u64(FURTHER_RUNS);
-    seen_fields.put_varint(0);
+    put_note(seen_fields, FURTHER_RUNS, 0);
 }
 
-/// Encodes the sight of a client that has got a 404 because of this expiry time.
+/// Encodes the seen fields of a client that has got a 404 because of this expiry time.
 pub(super) fn of_expiry(expires_us: u64) -> Vec<u8> {
-    encode(&[], std::iter::once((EXPIRED, expires_us as i64)), None, Room::ShortHashes)
+    encode(&[], std::iter::once((EXPIRED, expires_us as i64)), None, HashBudget::ShortHashes)
 }
 
-/// Encodes the sight of a client that has read these entries. `last_life` has the writes of their last life, if the client has
-/// also seen an ended one.
-pub(super) fn of_entries(entries: &[Entry<'_>], last_life: Option<&CausalContext>, room: Room) -> Vec<u8> {
-    let (life, nodes) = (Life::of(entries.iter().copied()), shown::nodes(entries));
-    let tallies = entries.iter().filter(|it| it.kind == Kind::Tally);
-    let count = |path| entries::here(entries, path).iter().filter(|it| it.kind == Kind::Object && life.has(it)).count();
+/// Encodes the seen fields of a client that has read these entries. If its context also covers an expired predecessor
+/// of the document, `last_life` has only the writes of the present document.
+pub(super) fn of_entries(entries: &[Entry<'_>], last_life: Option<&CausalContext>, budget: HashBudget) -> Vec<u8> {
+    let life = Life::of(entries.iter().copied());
+    let nodes = shown::nodes(entries);
+    let tallies = entries.iter().filter(|entry| entry.kind == Kind::Tally);
+
+    let has_further_runs = counter::has_removed_runs(entries);
+    let has_hidden_runs = last_life.is_some() && tallies.clone().any(|entry| !life.has(entry));
+    let flags = [(FURTHER_RUNS, has_further_runs), (HIDDEN_RUNS, has_hidden_runs)];
+    let flag_notes = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(id, _)| (id, 0));
+
+    let current_tallies = tallies.filter(|entry| life.has(entry)).map(|entry| Tally::of(*entry));
+    let total_notes = current_tallies.map(|tally| (tally.run.id(), tally.total));
+
+    // An object usually has exactly one entry of its own, so only the exceptions are noted.
+    let count_entries =
+        |path| entries::at(entries, path).iter().filter(|entry| entry.kind == Kind::Object && life.has(entry)).count();
     let objects = path::enclosing(nodes.iter().map(|node| node.path));
-    let unusual =
-        objects.into_iter().map(|path| (object_id(path), count(path) as i64)).filter(|(_, count)| *count != 1);
-    let further = counter::has_removed_runs(entries).then_some((FURTHER_RUNS, 0));
-    let hidden = (tallies.clone().any(|it| !life.has(it)) && last_life.is_some()).then_some((HIDDEN_RUNS, 0));
-    let totals = tallies.filter(|it| life.has(it)).map(|it| Tally::of(*it)).map(|tally| (tally.run.id(), tally.total));
-    let notes = further.into_iter().chain(hidden).chain(totals).chain(unusual).chain([(COMPLETE, 0)]);
-    encode(&nodes, notes, last_life, room)
+    let object_counts = objects.into_iter().map(|path| (object_id(path), count_entries(path) as i64));
+    let object_notes = object_counts.filter(|(_, count)| *count != 1);
+
+    // Notes are cut from the end, so `COMPLETE` is only written if all others are.
+    let notes = flag_notes.chain(total_notes).chain(object_notes).chain([(COMPLETE, 0)]);
+    encode(&nodes, notes, last_life, budget)
 }
 
 fn encode(
     nodes: &[Node<'_>],
     notes: impl Iterator<Item = (u64, i64)>,
     last_life: Option<&CausalContext>,
-    room: Room,
+    budget: HashBudget,
 ) -> Vec<u8> {
-    let (values, mut out) = (leaves(nodes).count(), Vec::new());
-    match room {
-        Room::ShortHashes => {
+    let values = leaves(nodes).count();
+    let mut out = Vec::new();
+
+    match budget {
+        HashBudget::ShortHashes => {
             Hashes::short(nodes).put(&mut out);
             out.extend(encode_notes(notes, values, last_life, out.len()));
         }
-        // The notes come first. Fewer hashes still stand for all values, but nothing stands for a missing note.
-        Room::LongHashes(bytes) => {
-            let notes = encode_notes(notes, values, last_life, size_of::<u32>() * values.min(HASHES_MAX));
+        HashBudget::LongHashes(bytes) => {
+            // The notes get their room first. Fewer hashes can still stand for all values, but nothing can stand for a
+            // missing note.
+            let short_hashes_bytes = size_of::<u32>() * values.min(HASHES_MAX);
+            let notes = encode_notes(notes, values, last_life, short_hashes_bytes);
+
             Hashes::long(nodes, bytes.saturating_sub(notes.len())).put(&mut out);
             out.extend(notes);
         }
@@ -124,20 +158,24 @@ fn encode(
     out
 }
 
-/// Encodes all that follows the hashes. `taken`: how many of [`BYTES_MAX`] these count for.
+/// Encodes all that follows the hashes. The hashes count for `hashes_bytes` of [`BYTES_MAX`].
 fn encode_notes(
     notes: impl Iterator<Item = (u64, i64)>,
     values: usize,
     last_life: Option<&CausalContext>,
-    taken: usize,
+    hashes_bytes: usize,
 ) -> Vec<u8> {
-    let (taken, mut out) = (taken + last_life.map_or(0, CausalContext::encoded_len), Vec::new());
+    let reserved = hashes_bytes + last_life.map_or(0, CausalContext::encoded_len);
+    let mut out = Vec::new();
+
     for (id, number) in notes.chain([(VALUES, values as i64)]) {
-        if taken + out.len() <= BYTES_MAX || id == VALUES {
-            out.put_u64(id);
-            out.put_varint(zigzag(number));
+        // The number of values is always written.
+        let has_room = reserved + out.len() <= BYTES_MAX;
+        if has_room || id == VALUES {
+            put_note(&mut out, id, number);
         }
     }
+
     if let Some(last_life) = last_life {
         out.put_u64(LAST_LIFE);
         last_life.encode_into(&mut out);
@@ -145,38 +183,64 @@ fn encode_notes(
     out
 }
 
+fn put_note(out: &mut Vec<u8>, id: u64, number: i64) {
+    out.put_u64(id);
+    out.put_varint(zigzag(number));
+}
+
+/// Decodes the next note. `None` at the end of the bytes, and after reading the id [`LAST_LIFE`].
+fn read_note(reader: &mut Reader<'_>) -> Option<(u64, i64)> {
+    let id = reader.u64().ok()?;
+    if id == LAST_LIFE {
+        return None;
+    }
+    let number = from_zigzag(reader.varint().ok()?);
+    Some((id, number))
+}
+
+/// The id of the note about the object at a path. Its top bit is set, so it is not the id of a run.
 fn object_id(path: &[u8]) -> u64 {
     xxh3_64(path) | VALUES
 }
 
 impl SeenFields {
-    /// Reads what [`encode`] writes. Anything else says nothing.
+    /// Decodes what [`encode`] writes. Any other bytes count as empty seen fields.
     pub(super) fn read(bytes: &[u8]) -> Self {
-        let read = |mut reader: Reader<'_>| {
-            let hashes = Hashes::read(&mut reader)?;
-            let note = || Some((reader.u64().ok().filter(|id| *id != LAST_LIFE)?, from_zigzag(reader.varint().ok()?)));
-            let notes = std::iter::from_fn(note).collect();
-            Some(Self { hashes, notes, last_life: wire::read_context(&mut reader).ok() })
-        };
-        read(Reader::new(bytes)).unwrap_or_default()
+        let mut reader = Reader::new(bytes);
+        let Some(hashes) = Hashes::read(&mut reader) else { return Self::default() };
+
+        let mut notes = Vec::new();
+        while let Some(note) = read_note(&mut reader) {
+            notes.push(note);
+        }
+
+        let last_life = wire::read_context(&mut reader).ok();
+        Self { hashes, notes, last_life }
     }
 
-    /// Forgets the ended lives that the client has seen. Returns what is left of its context, if it has seen any.
+    /// Forgets the expired predecessors of the document that the client's context covers. Returns the rest of that
+    /// context, or `None` if it covers no predecessor.
     pub(super) fn leave_ended_lives(&mut self) -> Option<CausalContext> {
-        let last_life = self.last_life.take().filter(|_| !mutant("saves over ended lives"))?;
+        let last_life = self.last_life.take()?;
+        if mutant("saves over ended lives") {
+            return None;
+        }
+
         self.notes.retain(|(id, _)| *id != HIDDEN_RUNS);
         Some(last_life)
     }
 
+    /// Whether there are no hashes. There may still be notes.
     pub(super) fn is_empty(&self) -> bool {
         self.hashes.len() == 0
     }
 
-    /// Whether it has a hash for each single value.
+    /// Whether each value has a hash of its own, rather than sharing one with a group.
     pub(super) fn has_each_value(&self) -> bool {
-        self.hashes.are_of_values()
+        self.hashes.has_each_value()
     }
 
+    /// The number in the note with this id.
     pub(super) fn note(&self, id: u64) -> Option<i64> {
         self.notes.iter().find(|(other, _)| *other == id).map(|(_, number)| *number)
     }
@@ -186,24 +250,27 @@ impl SeenFields {
         self.note(EXPIRED) == Some(expires_us as i64)
     }
 
-    /// The ids of the runs whose totals it has.
+    /// The ids of the runs whose totals are noted.
     pub(super) fn runs(&self) -> impl Iterator<Item = u64> {
         self.notes.iter().map(|(id, _)| *id).filter(|id| *id < VALUES)
     }
 
     /// Whether the context is known to cover more of the counters than the totals tell.
     pub(super) fn has_further_runs(&self) -> bool {
-        let says_so = self.note(FURTHER_RUNS).or(self.note(HIDDEN_RUNS)).is_some();
-        let is_cut_among_totals = || !self.is_complete() && self.runs().next().is_some();
-        says_so || is_cut_among_totals()
+        if self.note(FURTHER_RUNS).is_some() || self.note(HIDDEN_RUNS).is_some() {
+            return true;
+        }
+
+        // If notes were left out, those may have been further totals.
+        !self.is_complete() && self.runs().next().is_some()
     }
 
-    /// Whether the client has seen no other runs.
+    /// Whether the client has seen no runs other than the noted ones.
     pub(super) fn has_all_runs(&self) -> bool {
         self.is_complete() && self.note(HIDDEN_RUNS).is_none()
     }
 
-    /// Whether it comes from a read, and no note was left out.
+    /// Whether the seen fields come from a read, and no note was left out.
     pub(super) fn is_complete(&self) -> bool {
         self.note(COMPLETE).is_some()
     }
@@ -215,11 +282,17 @@ impl SeenFields {
 
     /// How many entries of [`Kind::Object`] the client has seen of one of its objects. 0 if that is not known.
     pub(super) fn object_entries(&self, path: &[u8]) -> usize {
-        self.note(object_id(path)).map_or(self.is_complete().into(), |count| count as usize)
+        match self.note(object_id(path)) {
+            Some(count) => count as usize,
+            // An object with exactly one entry gets no note.
+            None if self.is_complete() => 1,
+            None => 0,
+        }
     }
 
-    /// Judges each value of a PUT. `intact` has the stored nodes that the client has seen, and that no write has changed since.
-    pub(super) fn compare(&self, sent: &[&Node<'_>], intact: &[Node<'_>]) -> Vec<Verdict> {
+    /// Tells for each value of a PUT whether the client has changed it. `intact` has the stored nodes that the client
+    /// has seen, and that no write has changed since.
+    pub(super) fn compare(&self, sent: &[&Node<'_>], intact: &[Node<'_>]) -> Vec<ValueChange> {
         self.hashes.compare(sent, intact)
     }
 }

@@ -1,6 +1,11 @@
-//! What readers get of a document. It depends only on the set of entries.
+//! Turns the stored entries of a document into the JSON that readers get.
+//!
+//! That takes two steps. [`nodes`] decides what each path shows: after concurrent writes a path has several entries, of
+//! which one wins and the others are conflicts. [`render`] then writes the nodes as JSON. The result depends only on
+//! the set of entries, so all replicas with the same entries show the same document.
 
 use std::borrow::Cow;
+use std::cmp::Reverse;
 
 use smallvec::SmallVec;
 
@@ -10,14 +15,14 @@ use super::life::Life;
 use super::{DocumentError, Path, json, path};
 use crate::wire::Sink;
 
-/// A path that has entries.
+/// What readers get at one path.
 #[derive(Debug)]
 pub(super) struct Node<'a> {
     pub(super) path: &'a [u8],
     /// JSON text. `None` for an object.
     pub(super) value: Option<Cow<'a, [u8]>>,
-    /// The concurrent values that differ from it, the latest first.
-    pub(super) others: Vec<Cow<'a, [u8]>>,
+    /// The concurrent values that differ from `value`, the latest first.
+    pub(super) conflicts: Vec<Cow<'a, [u8]>>,
 }
 
 /// The nodes of a document, sorted by path. An object with members may have no node of its own.
@@ -26,97 +31,170 @@ pub(super) fn nodes<'a>(entries: &[Entry<'a>]) -> Vec<Node<'a>> {
     nodes_where(entries, |entry| life.shows(entry))
 }
 
-/// The nodes of a document if only some entries `count`.
+/// The nodes that a document would have with only the entries for which `counts` holds.
 pub(super) fn nodes_where<'a>(entries: &[Entry<'a>], counts: impl Fn(&Entry<'_>) -> bool) -> Vec<Node<'a>> {
     let mut nodes = Vec::<Node<'a>>::with_capacity(entries.len());
-    for here in entries.chunk_by(|one, other| one.path == other.path).rev() {
-        let has_members = nodes.last().is_some_and(|next| next.path.starts_with(here[0].path));
-        nodes.extend(node(here, has_members, &counts));
+
+    // Members sort after their object, so going backwards shows whether a path has any.
+    for at_path in entries.chunk_by(|one, other| one.path == other.path).rev() {
+        let has_members = nodes.last().is_some_and(|next| next.path.starts_with(at_path[0].path));
+        if let Some(node) = node(at_path, has_members, &counts) {
+            nodes.push(node);
+        }
     }
+
     nodes.reverse();
     nodes
 }
 
-/// The values and the empty objects.
+/// The nodes without members: the values and the empty objects.
 pub(super) fn leaves<'a, 'b>(nodes: &'b [Node<'a>]) -> impl Iterator<Item = &'b Node<'a>> {
-    let has_members = |at: usize| nodes.get(at + 1).is_some_and(|next| next.path.starts_with(nodes[at].path));
-    (0..nodes.len()).filter(move |at| !has_members(*at)).map(|at| &nodes[at])
+    let has_members = |index: usize| nodes.get(index + 1).is_some_and(|next| next.path.starts_with(nodes[index].path));
+    (0..nodes.len()).filter(move |index| !has_members(*index)).map(|index| &nodes[index])
 }
 
-/// Decides among the entries of one path, of which only some `count`. An object wins against values, and the latest value
-/// against the others. Increments add to it if it is a whole number.
-pub(super) fn node<'a>(here: &[Entry<'a>], has_members: bool, counts: impl Fn(&Entry<'_>) -> bool) -> Option<Node<'a>> {
-    let path = here.iter().find(|entry| counts(entry))?.path;
-    let has = |kind| here.iter().any(|entry| entry.kind == kind && counts(entry));
-    let is_plain = |entry: &&Entry<'_>| entry.kind.is_value() && counts(entry);
-    let mut plain: SmallVec<_, 2> = here.iter().filter(is_plain).collect();
-    plain.sort_by_key(|entry| (entry.kind, std::cmp::Reverse(entry.rank())));
+/// Decides what one path shows, using the entries for which `counts` holds. `None` if there are no such entries.
+///
+/// An object wins against all values, and the latest value against the other values.
+pub(super) fn node<'a>(
+    at_path: &[Entry<'a>],
+    has_members: bool,
+    counts: impl Fn(&Entry<'_>) -> bool,
+) -> Option<Node<'a>> {
+    let path = at_path.iter().find(|entry| counts(entry))?.path;
+    let has = |kind| at_path.iter().any(|entry| entry.kind == kind && counts(entry));
+
+    // The winner comes first. Doubtful values rank below all others.
+    let mut ranked: SmallVec<_, 2> = at_path.iter().filter(|entry| entry.kind.is_value() && counts(entry)).collect();
+    ranked.sort_by_key(|entry| (entry.kind, Reverse(entry.rank())));
+
     let mut values = SmallVec::<Cow<'a, [u8]>, 2>::new();
-    for entry in plain {
-        let is_overruled = !values.is_empty() && here.iter().any(|mark| mark.overrules(entry));
+    for entry in ranked {
+        // A value that a PUT has decided against is not reported as a conflict, but it is shown if it is the winner.
+        let is_overruled = !values.is_empty() && at_path.iter().any(|mark| mark.overrules(entry));
         if !is_overruled && !values.iter().any(|value| **value == *entry.data) {
             values.push(entry.data.into());
         }
     }
+
+    // Increments add to the winner if that is a whole number. Otherwise their sum is a further value, which ranks last.
     if has(Kind::Tally) {
-        let (sum, text) = (Counter::of(here).sum(&counts), |number: i128| number.to_string().into_bytes().into());
-        match values.first().and_then(|value| whole(value)) {
-            Some(base) => values[0] = text(base.saturating_add(sum)),
-            None => values.push(text(sum)),
+        let sum = Counter::of(at_path).sum(&counts);
+        match values.first().and_then(|value| parse_integer(value)) {
+            Some(base) => values[0] = integer_text(base.saturating_add(sum)),
+            None => values.push(integer_text(sum)),
         }
     }
+
+    let is_object = has_members || has(Kind::Object);
     let mut values = values.into_iter();
-    let value = if has_members || has(Kind::Object) { None } else { values.next() };
-    Some(Node { path, value, others: values.collect() })
+    let value = if is_object { None } else { values.next() };
+    Some(Node { path, value, conflicts: values.collect() })
 }
 
-pub(super) fn whole(text: &[u8]) -> Option<i128> {
+/// Reads a JSON value that is a whole number.
+pub(super) fn parse_integer(text: &[u8]) -> Option<i128> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-/// The whole number at a path. `None` if there is no field, and one could be made without replacing anything.
-pub(super) fn number_at(entries: &[Entry<'_>], path: &Path) -> Result<Option<i128>, DocumentError> {
-    let life = Life::of(entries.iter().copied());
-    let shown_at = |path| {
-        let (here, all) = (entries::at(entries, path), entries::within(entries, path));
-        let has_members = entries[here.end..all.end].iter().any(|entry| life.shows(entry));
-        let value = node(&entries[here], has_members, |entry| life.shows(entry)).map(|node| node.value);
-        value.or(has_members.then_some(None))
-    };
-    if path::ancestors(&path.0).any(|above| matches!(shown_at(above), Some(Some(_)))) {
-        return Err(DocumentError::NotANumber);
-    }
-    shown_at(&path.0).map(|value| value.and_then(|text| whole(&text)).ok_or(DocumentError::NotANumber)).transpose()
+fn integer_text<'a>(number: i128) -> Cow<'a, [u8]> {
+    Cow::Owned(number.to_string().into_bytes())
 }
 
-/// Writes the JSON of a document. Without nodes there is none.
+/// What a document shows at a path.
+enum ShownField<'a> {
+    Missing,
+    Object,
+    Value(Cow<'a, [u8]>),
+}
+
+impl<'a> ShownField<'a> {
+    fn at(entries: &[Entry<'a>], life: &Life, path: &[u8]) -> Self {
+        let at_path = entries::range_at(entries, path);
+        let below = at_path.end..entries::range_within(entries, path).end;
+        if entries[below].iter().any(|entry| life.shows(entry)) {
+            return Self::Object;
+        }
+
+        match node(&entries[at_path], false, |entry| life.shows(entry)) {
+            Some(Node { value: Some(text), .. }) => Self::Value(text),
+            Some(_) => Self::Object,
+            None => Self::Missing,
+        }
+    }
+}
+
+/// The whole number at a path. `None` if the field is missing, and an increment could create it without replacing
+/// anything.
+pub(super) fn number_at(entries: &[Entry<'_>], path: &Path) -> Result<Option<i128>, DocumentError> {
+    let life = Life::of(entries.iter().copied());
+
+    for ancestor in path::ancestors(&path.0) {
+        if let ShownField::Value(_) = ShownField::at(entries, &life, ancestor) {
+            return Err(DocumentError::NotANumber);
+        }
+    }
+
+    match ShownField::at(entries, &life, &path.0) {
+        ShownField::Missing => Ok(None),
+        ShownField::Value(text) if let Some(number) = parse_integer(&text) => Ok(Some(number)),
+        ShownField::Value(_) | ShownField::Object => Err(DocumentError::NotANumber),
+    }
+}
+
+/// Writes the JSON of a document. Without nodes, it writes nothing.
 pub(super) fn render(nodes: &[Node<'_>], sink: &mut impl Sink) {
     match nodes {
         [] => return,
         [Node { path: [], value: Some(text), .. }] => return sink.put(text),
         _ => sink.put_u8(b'{'),
     }
-    let (mut open, mut is_first) = (Vec::<&[u8]>::new(), true);
-    let (mut name, mut quoted) = (Vec::new(), Vec::new());
+
+    // The names of the nested objects that are still open, the outermost first.
+    let mut open = Vec::<&[u8]>::new();
+    let mut needs_comma = false;
+    // These buffers are reused for every name.
+    let mut name = Vec::new();
+    let mut quoted_name = Vec::new();
+
     for node in nodes.iter().filter(|node| !node.path.is_empty()) {
+        // Close the objects that do not enclose this node.
         let shared = open.iter().zip(path::steps(node.path)).take_while(|(one, other)| **one == *other).count();
         for _ in open.drain(shared..) {
             sink.put_u8(b'}');
-            is_first = false;
+            needs_comma = true;
         }
+
+        // Open the objects on the rest of its path, and write its value after the last name.
         let mut steps = path::steps(node.path).skip(shared).peekable();
         while let Some(step) = steps.next() {
-            name.splice(.., path::name(step));
-            quoted.clear();
-            json::put_text(&String::from_utf8_lossy(&name), &mut quoted);
-            let value = node.value.as_deref().filter(|_| steps.peek().is_none());
-            let separator: &[u8] = if is_first { b"" } else { b"," };
-            [separator, &quoted, b":", value.unwrap_or(b"{")].into_iter().for_each(|part| sink.put(part));
-            is_first = value.is_none();
-            open.extend(is_first.then_some(step));
+            name.clear();
+            name.extend(path::name(step));
+            quoted_name.clear();
+            json::put_text(&String::from_utf8_lossy(&name), &mut quoted_name);
+
+            if needs_comma {
+                sink.put(b",");
+            }
+            sink.put(&quoted_name);
+            sink.put(b":");
+
+            let is_last_name = steps.peek().is_none();
+            if is_last_name && let Some(value) = &node.value {
+                sink.put(value);
+                needs_comma = true;
+            } else {
+                sink.put(b"{");
+                open.push(step);
+                needs_comma = false;
+            }
         }
     }
-    (0..=open.len()).for_each(|_| sink.put_u8(b'}'));
+
+    for _ in open {
+        sink.put_u8(b'}');
+    }
+    sink.put_u8(b'}');
 }
 
 /// The values of concurrent writes that a document does not show: JSON Pointers, each with its values as JSON text.
@@ -125,9 +203,9 @@ pub struct Conflicts(pub Vec<(String, Vec<Vec<u8>>)>);
 
 impl Conflicts {
     pub(super) fn of(nodes: &[Node<'_>]) -> Self {
-        let others = |node: &Node<'_>| node.others.iter().map(|value| value.to_vec()).collect();
-        let conflicting = nodes.iter().filter(|node| !node.others.is_empty());
-        Self(conflicting.map(|node| (path::pointer(node.path), others(node))).collect())
+        let values = |node: &Node<'_>| node.conflicts.iter().map(|value| value.to_vec()).collect();
+        let conflicting = nodes.iter().filter(|node| !node.conflicts.is_empty());
+        Self(conflicting.map(|node| (path::pointer(node.path), values(node))).collect())
     }
 
     /// The number of values.

@@ -1,4 +1,13 @@
-//! Applies an edit to an object, and makes the context for its answer.
+//! The entry point for a write to a document. It applies an edit to an object, and makes the context for the response.
+//!
+//! [`Object::edit_on`] is called while the key is locked. It lets a [`Draft`] work out the new entries, checks them
+//! against the size limits, and only then changes the object.
+//!
+//! One case needs a second draft. A PUT with a context is *partial* if it writes only the values that its client has
+//! changed. A write that removes an object without having seen such a PUT would *tear* the object: it would leave only
+//! the changed values. But an object must be whole or gone (D5).
+
+use std::cell::LazyCell;
 
 use rondo_simulation::mutant;
 
@@ -11,14 +20,28 @@ use super::{Action, Author, Document, DocumentError, Edit, FIELDS_MAX, Footing, 
 use crate::wire::Length;
 use crate::{CausalContext, Dot, Object, Receipt};
 
+/// The most bytes that one byte of a name takes in JSON, as in `\u0001`.
+const JSON_BYTES_PER_BYTE_MAX: usize = 6;
+/// A counter's sum, quotes and braces take fewer bytes of JSON than this for each entry.
+const JSON_BYTES_PER_ENTRY_MAX: usize = 64;
+
+/// The result of an edit that is not yet stored in its object.
+struct PreparedWrite {
+    entries: Entries,
+    receipt: Receipt,
+    /// Whether the write has left an object alone that it was meant to remove.
+    has_spared: bool,
+}
+
 impl Object {
-    /// Applies a client's edit to a document, or to an empty object, in the form of cluster version 7. Returns the context for the
-    /// response (V6). After an error the object is unchanged.
+    /// Applies a client's edit to a document, or to an empty object, in the form of cluster version 7. Returns the
+    /// context for the response (V6). After an error the object is unchanged.
     pub fn edit(&mut self, edit: &Edit, author: &Author<'_>) -> Result<CausalContext, DocumentError> {
         self.edit_on(edit, author, Footing::default()).map(|(context, _)| context)
     }
 
-    /// Like [`edit`](Self::edit), for any cluster version. Also returns the receipt that the row needs if the request has an id.
+    /// Like [`edit`](Self::edit), for any cluster version. Also returns the receipt that the row needs if the request
+    /// has an id.
     pub fn edit_on(
         &mut self,
         edit: &Edit,
@@ -27,107 +50,188 @@ impl Object {
     ) -> Result<(CausalContext, Receipt), DocumentError> {
         assert!(author.dot.actor == author.head.actor && author.dot < author.head, "the head follows the fields");
         assert!(!footing.is_exact || fields_dot(author.head) == author.dot, "a receipt names both dots");
+
+        // A PUT removes what its client has taken out of the document that it read. The fields of an expired
+        // predecessor were not in that document, so the PUT uses a context without them. If they were removed one by
+        // one, a late renewal could bring back only the member that another PUT has changed (D5).
         let mut seen_fields = SeenFields::read(&edit.seen_fields);
-        // A PUT removes what its client has taken out of the document that it got. The fields of an ended life were not in that.
-        // If they went one by one, a renewal could bring back only the member that another PUT has changed (D5).
-        let got = if matches!(edit.action, Action::Replace(_)) { seen_fields.leave_ended_lives() } else { None };
-        let author = &Author { seen: author.seen.map(|seen| got.as_ref().unwrap_or(seen)), ..*author };
-        let held = self.counted_entries(author.dot);
-        let held = held.to_vec();
-        let life = Life::of(held.iter().copied()).at(author.now_us);
-        let mut draft = Draft::new(self, &held, &life, (edit, &seen_fields), author, footing);
-        let mut entries = draft.finish(&self.context)?;
-        // Ann's PUT has changed `count`, and Bob removes the object without having seen that. He would leave only her `count`. So
-        // the write is drafted again, and spares the object (D5).
-        let partial = merge::entries_of_partial_puts(&held, |mark| life.has(mark) && !draft.has_seen(mark));
-        let torn = merge::torn_objects(&partial, &held, &entries.to_vec(), |path| edit.action.removes_object(path));
-        if !torn.is_empty() {
-            draft = Draft::new(self, &held, &life, (edit, &seen_fields), author, footing).sparing(torn);
-            entries = draft.finish(&self.context)?;
-        }
-        // What a PUT leaves out may have gone with its whole object, by a write that its client has seen and this node has not.
-        // Removing those members one by one would leave the part that another PUT has changed.
-        let may_tear = draft.is_behind && matches!(edit.action, Action::Replace(_));
-        if may_tear && !merge::torn_objects(&partial, &held, &entries.to_vec(), |_| true).is_empty() {
-            draft.refuse()?;
-        }
-        check_growth(&entries, &held, edit)?;
-        let receipt = Receipt::new(author.metadata.write_id, author.head, author.now_us);
-        let is_spared = draft.has_spared();
-        let (amount, sum) = draft.counted.unzip();
-        let receipt = Receipt { amount, sum, trace: draft.trace.encode(), ..receipt };
-        let seen = author.seen.map(|seen| self.with_own_write(seen.clone(), author));
+        let is_put = matches!(edit.action, Action::Replace(_));
+        let last_life = if is_put { seen_fields.leave_ended_lives() } else { None };
+        let seen = author.seen.map(|seen| last_life.as_ref().unwrap_or(seen));
+        let author = &Author { seen, ..*author };
+
+        let PreparedWrite { entries, receipt, has_spared } = self.prepare_write(edit, &seen_fields, author, footing)?;
+
+        // This looks at the object's context as it was before the write.
+        let seen_with_write = author.seen.map(|seen| self.with_own_write(seen.clone(), author));
+
         self.context.insert_range(author.knows_after, author.head);
         debug_assert!(self.context.contains(author.dot), "the context covers the new entries");
-        if let (Action::Delete, Some(seen)) = (&edit.action, author.seen.filter(|_| !is_spared)) {
-            // This also removes what has yet to arrive. Any other write would lose the fields that it leaves alone.
+
+        // A delete adopts its client's context, and so also removes the writes that have yet to arrive. Any other write
+        // would lose the fields that it leaves alone if it did the same.
+        let removes_everything = matches!(edit.action, Action::Delete) && !has_spared;
+        if removes_everything && let Some(seen) = author.seen {
             self.context.join(seen);
         }
         self.set_document(Document { entries, summarized: None });
-        Ok((seen.map_or_else(|| self.seen().into_owned(), |seen| self.context_after(seen, author.dot)), receipt))
+
+        let response_context = match seen_with_write {
+            Some(seen) => self.context_after(seen, author.dot),
+            None => self.seen().into_owned(),
+        };
+        Ok((response_context, receipt))
     }
 
-    /// Adds a write to its client's context. A series of writes through one instance takes one range.
+    /// Works out the entries after an edit, or refuses it.
+    fn prepare_write(
+        &self,
+        edit: &Edit,
+        seen_fields: &SeenFields,
+        author: &Author<'_>,
+        footing: Footing,
+    ) -> Result<PreparedWrite, DocumentError> {
+        let held = self.entries_with_derived(author.dot);
+        let held = held.to_vec();
+        let life = Life::of(held.iter().copied()).at(author.now_us);
+
+        let mut draft = Draft::new(self, &held, &life, edit, seen_fields, author, footing);
+        let mut entries = draft.finish(&self.context)?;
+
+        // If the write tears an object, it is drafted again, and leaves that object alone (D5):
+        // 1. Ann's PUT changes only `count` in an object.
+        // 2. Bob removes the object without having seen her PUT.
+        // 3. His write would leave nothing but her `count`.
+        let partial = merge::entries_of_partial_puts(&held, |mark| life.has(mark) && !draft.has_seen(mark));
+        let torn = merge::torn_objects(&partial, &held, &entries.to_vec(), |path| edit.action.removes_object(path));
+        if !torn.is_empty() {
+            draft = Draft::new(self, &held, &life, edit, seen_fields, author, footing).sparing(torn);
+            entries = draft.finish(&self.context)?;
+        }
+
+        // The members that a PUT leaves out may have gone with their whole object, by a write that its client has seen
+        // and this node has not. Removing those members one by one would leave the part that another PUT has changed.
+        let may_tear = draft.is_behind && matches!(edit.action, Action::Replace(_));
+        if may_tear && !merge::torn_objects(&partial, &held, &entries.to_vec(), |_| true).is_empty() {
+            draft.refuse_if_exact()?;
+        }
+
+        check_growth(&entries, &held, edit)?;
+
+        let receipt = Receipt {
+            amount: draft.addition.map(|addition| addition.amount),
+            sum: draft.addition.map(|addition| addition.sum),
+            trace: draft.trace.encode(),
+            ..Receipt::new(author.metadata.write_id, author.head, author.now_us)
+        };
+        Ok(PreparedWrite { entries, receipt, has_spared: draft.has_spared() })
+    }
+
+    /// Adds a write to its client's context. If the client has seen the instance's previous write, the new dot extends
+    /// the same range, so a series of writes through one instance does not grow the context.
     fn with_own_write(&self, mut seen: CausalContext, author: &Author<'_>) -> CausalContext {
-        let last = Dot { counter: self.context.highest(author.dot.actor), ..author.dot };
-        let after = if seen.contains(fields_dot(last)) { fields_dot(last) } else { last };
+        let previous_head = Dot { counter: self.context.highest(author.dot.actor), ..author.dot };
+        let previous_fields = fields_dot(previous_head);
+
+        let after = if seen.contains(previous_fields) { previous_fields } else { previous_head };
         seen.insert_range(after.counter.max(author.knows_after), author.dot);
         seen
     }
 
-    /// The context for the answer to a write. `seen` has that write, and what its client had seen.
+    /// The context for the response to the write with this dot. `seen` covers that write, and what its client had seen.
     ///
-    /// Beside a field that the client has not seen, it has nothing else (V6). If it covered what that field has replaced, the
-    /// client's next write would remove it from replicas that lack the field, and readers would get neither.
+    /// If the document has a change that the client has not seen, the result covers no more than `seen` (V6). If it
+    /// covered what that change has replaced, the client's next write would remove the old value from replicas that
+    /// lack the new one, and readers there would get neither.
     fn context_after(&self, seen: CausalContext, dot: Dot) -> CausalContext {
         let entries = &self.as_document().entries;
-        let (life, duplicates) = (Life::of(entries.iter()), duplicates::of_seen(&seen, &self.receipts()));
-        let changes = entries.iter().filter(|it| life.has(it) && (it.kind.is_field() || it.kind == Kind::FieldRemoved));
-        let mut unseen =
-            changes.map(|it| it.dot).filter(|dot| !seen.contains(*dot) && !duplicates.contains(*dot)).peekable();
-        if unseen.peek().is_some() && !mutant("answers with what others replaced") {
-            return seen.fitted([dot]);
+        let life = Life::of(entries.iter());
+        let duplicates = duplicates::of_seen(&seen, &self.receipts());
+
+        let is_change =
+            |entry: &Entry<'_>| life.has(entry) && (entry.kind.is_field() || entry.kind == Kind::FieldRemoved);
+        let is_unseen = |dot: &Dot| !seen.contains(*dot) && !duplicates.contains(*dot);
+        let mut unseen = entries.iter().filter(is_change).map(|entry| entry.dot).filter(is_unseen).peekable();
+
+        if unseen.peek().is_none() {
+            return self.seen_after(Some(&seen)).into_owned();
         }
-        let mut context = self.seen_after(Some(&seen)).into_owned();
-        unseen.for_each(|dot| context.remove(dot));
-        context
+
+        if mutant("answers with what others replaced") {
+            let mut context = self.seen_after(Some(&seen)).into_owned();
+            for dot in unseen {
+                context.remove(dot);
+            }
+            return context;
+        }
+        seen.fitted([dot])
     }
 
-    /// The context for the answer to a repeated write, which has this receipt. `seen` is the context of the request.
+    /// The context for the response to a retry. `earlier` is the receipt of the attempt that was carried out, and
+    /// `seen` is the context of the request.
     pub(crate) fn context_of_retry(&self, seen: Option<&CausalContext>, earlier: &Receipt) -> CausalContext {
-        let is_last = self
-            .siblings
-            .iter()
-            .any(|version| self.receipts().iter().any(|it| (it.id, it.dot) == (earlier.id, version.dot)));
-        if seen.is_none() && is_last {
+        let is_latest_write = self.siblings.iter().any(|version| {
+            self.receipts().iter().any(|receipt| receipt.id == earlier.id && receipt.dot == version.dot)
+        });
+        if seen.is_none() && is_latest_write {
             return self.seen().into_owned();
         }
+
+        let earlier_dot = fields_dot(earlier.dot);
         let mut seen = seen.cloned().unwrap_or_default();
-        seen.insert(fields_dot(earlier.dot));
-        self.context_after(seen, fields_dot(earlier.dot))
+        seen.insert(earlier_dot);
+        self.context_after(seen, earlier_dot)
     }
 }
 
-/// Refuses a write that takes a document beyond a limit. One that merges have taken there can still shrink.
+/// Refuses a write that takes a document beyond a limit. A document that merges have taken there can still shrink.
 fn check_growth(entries: &Entries, held: &[Entry<'_>], edit: &Edit) -> Result<(), DocumentError> {
-    // A byte of a name takes up to six in JSON. A sum, quotes and braces take less than this for each entry.
-    let bytes_bound = 6 * entries.bytes() + 64 * entries.len();
-    if entries.len() <= FIELDS_MAX && bytes_bound <= edit.bytes_max as usize {
+    let bytes_max = edit.bytes_max as usize;
+
+    // A document that is far below the limits need not be measured.
+    let bytes_bound = JSON_BYTES_PER_BYTE_MAX * entries.bytes() + JSON_BYTES_PER_ENTRY_MAX * entries.len();
+    if entries.len() <= FIELDS_MAX && bytes_bound <= bytes_max {
         return Ok(());
     }
-    let size = |entries: &[Entry<'_>]| {
-        let (nodes, mut json) = (shown::nodes(entries), Length::default());
-        shown::render(&nodes, &mut json);
-        let others = nodes.iter().flat_map(|node| &node.others).map(|value| value.len());
-        let life = Life::of(entries.iter().copied());
-        let values = entries.iter().filter(|entry| entry.kind.is_value() && life.has(entry));
-        let (count, bytes) = values.fold((0, 0), |(count, bytes), entry| (count + 1, bytes + entry.data.len()));
-        let fields = nodes.iter().filter(|node| !node.path.is_empty()).count() + others.clone().count();
-        (fields.max(count), (json.0 + others.sum::<usize>()).max(bytes))
-    };
-    let ((fields, bytes), before) = (size(&entries.to_vec()), std::cell::LazyCell::new(|| size(held)));
-    if fields > FIELDS_MAX && fields > before.0 {
+
+    let after = DocumentSize::of(&entries.to_vec());
+    let before = LazyCell::new(|| DocumentSize::of(held));
+    if after.fields > FIELDS_MAX && after.fields > before.fields {
         return Err(DocumentError::TooManyFields);
     }
-    if bytes > edit.bytes_max as usize && bytes > before.1 { Err(DocumentError::TooLarge) } else { Ok(()) }
+    if after.bytes > bytes_max && after.bytes > before.bytes {
+        return Err(DocumentError::TooLarge);
+    }
+    Ok(())
+}
+
+/// The size of a document as its limits count it.
+struct DocumentSize {
+    fields: usize,
+    bytes: usize,
+}
+
+impl DocumentSize {
+    /// Measures both what readers can get, including conflicts, and the values that are stored. The larger one counts.
+    fn of(entries: &[Entry<'_>]) -> Self {
+        let nodes = shown::nodes(entries);
+        let mut json = Length::default();
+        shown::render(&nodes, &mut json);
+
+        let members = nodes.iter().filter(|node| !node.path.is_empty()).count();
+        let mut readable = Self { fields: members, bytes: json.0 };
+        for conflict in nodes.iter().flat_map(|node| &node.conflicts) {
+            readable.fields += 1;
+            readable.bytes += conflict.len();
+        }
+
+        let life = Life::of(entries.iter().copied());
+        let mut stored = Self { fields: 0, bytes: 0 };
+        for value in entries.iter().filter(|entry| entry.kind.is_value() && life.has(entry)) {
+            stored.fields += 1;
+            stored.bytes += value.data.len();
+        }
+
+        Self { fields: readable.fields.max(stored.fields), bytes: readable.bytes.max(stored.bytes) }
+    }
 }

@@ -1,4 +1,8 @@
-//! The definition of an index.
+//! The definition of a secondary index: up to three JSON Pointers, and some options.
+//!
+//! A definition has two external forms. Clients write it as JSON, such as `["/status","/created"]`. Between nodes it
+//! travels as a list of strings, its [words](IndexFields::words). In both, the word `group` before the pointers makes
+//! an index whose queries stay within one group of keys.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,8 +19,8 @@ const GROUP: &str = "group";
 
 /// The fields of an index, in the order by which it is sorted, and its options.
 ///
-/// In JSON it is a list of JSON Pointers (RFC 6901) if it has no option, and otherwise an object with `fields` and all options.
-/// The hash of this JSON names the index on disk.
+/// In JSON it is a list of JSON Pointers (RFC 6901) if it has no option, and otherwise an object with `fields` and all
+/// options. The hash of this JSON names the index on disk.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "Value", into = "Value")]
 pub struct IndexFields {
@@ -34,7 +38,7 @@ pub(super) struct Field {
     pub(super) leads_through_arrays: bool,
 }
 
-/// Why a value is no index. The message says what is allowed.
+/// Why a JSON value is not a valid index definition. The message says what is allowed.
 #[derive(Clone, Copy, Debug, thiserror::Error, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum FieldsError {
@@ -56,16 +60,30 @@ impl IndexFields {
     /// The maximum length of a pointer in bytes.
     pub const POINTER_BYTES_MAX: usize = 256;
 
-    /// Checks the fields: pointers, before which the word `group` may stand.
+    /// Checks a definition. `fields` has the pointers, optionally preceded by the word `group`.
     pub fn new(fields: &[String], options: IndexOptions) -> Result<Self, FieldsError> {
         let is_grouped = fields.first().is_some_and(|first| first == GROUP);
-        let pointers = &fields[usize::from(is_grouped)..];
-        let is_repeated = |(place, pointer)| pointers[..place].contains(pointer);
-        if !(1..=Self::MAX).contains(&pointers.len()) || pointers.iter().enumerate().any(is_repeated) {
+        let pointers = if is_grouped { &fields[1..] } else { fields };
+
+        if pointers.is_empty() || pointers.len() > Self::MAX {
             return Err(FieldsError::Count);
         }
+        let has_repeats = pointers.iter().enumerate().any(|(index, pointer)| pointers[..index].contains(pointer));
+        if has_repeats {
+            return Err(FieldsError::Count);
+        }
+
         let fields = pointers.iter().map(|pointer| Field::new(pointer, options)).collect::<Result<_, _>>()?;
         Ok(Self { fields, is_grouped, options })
+    }
+
+    /// Like [`new`](Self::new), for fields that are a JSON list of strings, or a single string.
+    fn of_json_fields(fields: Value, options: IndexOptions) -> Result<Self, FieldsError> {
+        if let Value::String(only) = fields {
+            return Self::new(&[only], options);
+        }
+        let list = Vec::<String>::deserialize(fields).map_err(|_| FieldsError::Count)?;
+        Self::new(&list, options)
     }
 
     /// The pointers.
@@ -75,7 +93,8 @@ impl IndexFields {
 
     /// The fields as a client writes them: the pointers, after the word `group` if the index has it.
     pub fn fields(&self) -> impl Iterator<Item = &str> {
-        self.is_grouped.then_some(GROUP).into_iter().chain(self.pointers())
+        let group: &[&str] = if self.is_grouped { &[GROUP] } else { &[] };
+        group.iter().copied().chain(self.pointers())
     }
 
     /// Whether its entries begin with the group of their key.
@@ -95,20 +114,22 @@ impl IndexFields {
 
     /// The form in which it travels between nodes: the fields, and then the names of the options that it has.
     pub fn words(&self) -> Vec<String> {
-        let options = self.options.named().into_iter().filter_map(|(name, is_on)| is_on.then_some(name));
+        let options = self.options.named().into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| name);
         self.fields().map(str::to_owned).chain(options.map(str::to_owned)).collect()
     }
 
     /// Reads [words](Self::words).
     pub fn of_words(mut words: Vec<String>) -> Result<Self, FieldsError> {
+        // The options are at the end, in a fixed order. What remains are the fields.
         let mut options = IndexOptions::NONE;
         for name in IndexOptions::NAMES.into_iter().rev() {
-            options.set(name, words.pop_if(|last| *last == name).is_some())?;
+            let is_on = words.pop_if(|last| *last == name).is_some();
+            options.set(name, is_on)?;
         }
         Self::new(&words, options)
     }
 
-    /// A value of a query in the form that the entries have. `None` if that is too long.
+    /// Brings a value from a query into the form that the index stores. `None` if that form is too long.
     pub fn compared(&self, value: Literal) -> Option<Literal> {
         if self.options.ignore_case { value.folded() } else { Some(value) }
     }
@@ -117,9 +138,10 @@ impl IndexFields {
         &self.fields
     }
 
-    /// Whether a value is in the index although it lacks the field at this place.
-    pub(super) fn may_lack(&self, place: usize) -> bool {
-        self.options.keep_missing && place > 0
+    /// Whether a value is in the index although it lacks the field with this number. The first field is
+    /// always required.
+    pub(super) fn may_lack(&self, field_number: usize) -> bool {
+        self.options.keep_missing && field_number > 0
     }
 }
 
@@ -129,6 +151,7 @@ impl Field {
         if pointer.len() > IndexFields::POINTER_BYTES_MAX || names.len() > DEPTH_MAX {
             return Err(FieldsError::Length);
         }
+
         let IndexOptions { ignore_case, through_arrays, .. } = options;
         Ok(Self { pointer: pointer.into(), names, ignores_case: ignore_case, leads_through_arrays: through_arrays })
     }
@@ -146,20 +169,19 @@ impl TryFrom<Value> for IndexFields {
     type Error = FieldsError;
 
     fn try_from(definition: Value) -> Result<Self, FieldsError> {
-        let (fields, options) = match definition {
-            Value::Object(mut members) => {
-                let (fields, mut options) = (members.remove("fields"), IndexOptions::default());
-                for (name, value) in &members {
-                    options.set(name, value.as_bool().ok_or(FieldsError::Options)?)?;
-                }
-                (fields.ok_or(FieldsError::Options)?, options)
-            }
-            fields => (fields, IndexOptions::NONE),
+        let Value::Object(mut members) = definition else {
+            return Self::of_json_fields(definition, IndexOptions::NONE);
         };
-        match fields {
-            Value::String(only) => Self::new(&[only], options),
-            list => Self::new(&Vec::<String>::deserialize(list).map_err(|_| FieldsError::Count)?, options),
+
+        // Every member other than `fields` must be an option.
+        let fields = members.remove("fields").ok_or(FieldsError::Options)?;
+        let mut options = IndexOptions::default();
+        for (name, value) in &members {
+            let is_on = value.as_bool().ok_or(FieldsError::Options)?;
+            options.set(name, is_on)?;
         }
+
+        Self::of_json_fields(fields, options)
     }
 }
 
@@ -169,6 +191,7 @@ impl From<IndexFields> for Value {
         if index.options == IndexOptions::NONE {
             return fields;
         }
+
         // The names are sorted, so the text is the same whether or not `serde_json` keeps their order.
         let IndexOptions { keep_missing, ignore_case, through_arrays } = index.options;
         json!({"fields": fields, "ignore_case": ignore_case, "keep_missing": keep_missing, "through_arrays": through_arrays})

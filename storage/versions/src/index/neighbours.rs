@@ -1,77 +1,114 @@
-//! What an entry knows of the other entries of its key (X6). Bytes: `docs/internals/formats.md`.
+//! Lets a search skip the further index entries of a key without reading its row (X6). Bytes:
+//! `docs/internals/formats.md`.
 //!
-//! An array gives a key many entries, of which only the first one in a range is its position. A search that read the row for each
-//! of them would take the square of their number.
+//! An array gives a key many entries. Only the first of them in the searched range is the key's *position*, at which it
+//! appears in the results. If a search read the row for each entry to find that out, its cost would grow with the
+//! square of the array's length.
+//!
+//! So each entry stores where its *neighbours* are: the previous and the next entry of the same version. If the
+//! neighbour that the search meets first is in the range too, this entry is not the position.
+
+use std::cmp::{Reverse, min_by_key};
 
 use rondo_storage_engine::Order;
 
 use super::search::ABOVE_ALL;
 
-/// The beginning of another entry: so many bytes of this one, and the first byte that differs.
+/// The beginning of a neighbour: the first `shared` bytes of the entry itself, and then the first byte that differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Beginning {
+struct NeighbourPrefix {
     shared: u16,
     next: u8,
 }
 
-impl Beginning {
-    /// Every term ends with a zero, so the terms of no entry are the beginning of another one's.
+impl NeighbourPrefix {
+    const ENCODED_BYTES: usize = 3;
+
+    /// Every term ends with a zero, so no entry is a prefix of another, and there is always a byte that differs.
     fn of(other: &str, own: &str) -> Self {
         let shared = other.bytes().zip(own.bytes()).take_while(|(one, other)| one == other).count();
         let next = other.as_bytes()[shared];
         Self { shared: u16::try_from(shared).expect("invariant: terms have a limit"), next }
+    }
+
+    fn encode(self) -> [u8; Self::ENCODED_BYTES] {
+        let [low, high] = self.shared.to_le_bytes();
+        [low, high, self.next]
+    }
+
+    fn decode([low, high, next]: [u8; Self::ENCODED_BYTES]) -> Self {
+        Self { shared: u16::from_le_bytes([low, high]), next }
     }
 }
 
 /// Where the entries before and after an entry are, among those of the same version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Neighbours {
-    before: Beginning,
-    after: Beginning,
+    before: NeighbourPrefix,
+    after: NeighbourPrefix,
 }
 
 impl Neighbours {
-    /// They are beyond every range, or are not known.
+    /// The entry has no neighbours in any range, or they are not known.
     pub const NONE: Self =
-        Self { before: Beginning { shared: 0, next: 0 }, after: Beginning { shared: 0, next: ABOVE_ALL } };
+        Self { before: NeighbourPrefix { shared: 0, next: 0 }, after: NeighbourPrefix { shared: 0, next: ABOVE_ALL } };
 
-    /// Those of the entry at a place in the sorted entries of a version.
-    pub(super) fn at(entries: &[String], place: usize) -> Self {
-        let beginning = |other: Option<usize>| Some(Beginning::of(entries.get(other?)?, &entries[place]));
-        let before = beginning(place.checked_sub(1)).unwrap_or(Self::NONE.before);
-        Self { before, after: beginning(Some(place + 1)).unwrap_or(Self::NONE.after) }
+    /// The neighbours of `entries[index]`, among the sorted entries of one version.
+    pub(super) fn at(entries: &[String], index: usize) -> Self {
+        let own = &entries[index];
+        let mut neighbours = Self::NONE;
+
+        if index > 0 {
+            neighbours.before = NeighbourPrefix::of(&entries[index - 1], own);
+        }
+        if let Some(next) = entries.get(index + 1) {
+            neighbours.after = NeighbourPrefix::of(next, own);
+        }
+        neighbours
     }
 
-    /// The farther ones, for an entry that two versions share. It is a position if it is that of either.
+    /// The neighbours of an entry that two versions share. The entry is a position if it is one for either version, so
+    /// the farther neighbour on each side counts.
     pub(super) fn farthest(self, other: Self) -> Self {
-        let before = std::cmp::min_by_key(self.before, other.before, |it| (it.shared, it.next));
-        Self { before, after: std::cmp::min_by_key(self.after, other.after, |it| (it.shared, !it.next)) }
+        // A neighbour is farther away if it shares fewer bytes, or else if its next byte is farther from the entry's.
+        let before = min_by_key(self.before, other.before, |prefix| (prefix.shared, prefix.next));
+        let after = min_by_key(self.after, other.after, |prefix| (prefix.shared, Reverse(prefix.next)));
+        Self { before, after }
     }
 
-    /// Whether each version with this entry surely has an earlier one in a range. `name` is the entry's row, whose terms begin
-    /// at `terms_at`. The range has the rows from `from` on and before `to`, among them this one.
+    /// Whether every version with this entry is sure to have another entry that a scan of the range meets earlier.
+    ///
+    /// `name` is the key of the entry's row in the engine, in which the terms begin at `terms_at`. The range includes
+    /// `from` and excludes `to`, and the entry is in it.
     pub fn precede(self, (name, terms_at): (&[u8], usize), [from, to]: [&[u8]; 2], order: Order) -> bool {
-        let row = |it: Beginning| name.iter().copied().take(terms_at + usize::from(it.shared)).chain([it.next]);
+        if self == Self::NONE {
+            return false;
+        }
+
+        let name_prefix = |neighbour: NeighbourPrefix| {
+            let shared = name.iter().copied().take(terms_at + usize::from(neighbour.shared));
+            shared.chain([neighbour.next])
+        };
+
+        // Only a prefix of the neighbour is known, so the test must hold for every name that begins with it.
         match order {
-            _ if self == Self::NONE => false,
-            Order::Ascending => row(self.before).ge(from.iter().copied()),
-            Order::Descending => row(self.after).chain([ABOVE_ALL]).lt(to.iter().copied()),
+            Order::Ascending => name_prefix(self.before).ge(from.iter().copied()),
+            Order::Descending => name_prefix(self.after).chain([ABOVE_ALL]).lt(to.iter().copied()),
         }
     }
 
-    /// The value of the entry's row.
+    /// Encodes the neighbours as the value of the entry's row.
     pub fn encode(self) -> Vec<u8> {
-        let bytes = |it: Beginning| it.shared.to_le_bytes().into_iter().chain([it.next]);
-        if self == Self::NONE { Vec::new() } else { bytes(self.before).chain(bytes(self.after)).collect() }
+        if self == Self::NONE {
+            return Vec::new();
+        }
+        [self.before.encode(), self.after.encode()].concat()
     }
 
-    /// Reads the value of a row.
+    /// Decodes the value of an entry's row.
     pub fn decode(value: &[u8]) -> Self {
-        let beginning = |&[low, high, next]: &[u8; 3]| Beginning { shared: u16::from_le_bytes([low, high]), next };
-        match value.as_chunks() {
-            ([before, after], []) => Self { before: beginning(before), after: beginning(after) },
-            _ => Self::NONE,
-        }
+        let ([before, after], []) = value.as_chunks() else { return Self::NONE };
+        Self { before: NeighbourPrefix::decode(*before), after: NeighbourPrefix::decode(*after) }
     }
 }
 

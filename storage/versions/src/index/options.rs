@@ -1,8 +1,11 @@
-//! The options of an index.
+//! The options of a secondary index, which decide how it reads the fields of a value.
+//!
+//! An index that is defined by a JSON list of pointers has no options. One that is defined by a JSON object starts from
+//! the defaults, and can turn each option on or off.
 
 use super::FieldsError;
 
-/// How an index reads values. The default is that of a definition which is an object.
+/// How an index reads values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IndexOptions {
     /// A value that has the first field stays in the index if it lacks a later one.
@@ -14,13 +17,14 @@ pub struct IndexOptions {
 }
 
 impl IndexOptions {
-    /// Those of a definition which is a list.
+    /// The options of a definition that is a JSON list: all are off.
     pub const NONE: Self = Self { keep_missing: false, ignore_case: false, through_arrays: false };
     pub(super) const NAMES: [&str; 3] = ["keep_missing", "ignore_case", "through_arrays"];
 
+    /// The name of each option, and whether it is on.
     pub(super) fn named(self) -> [(&'static str, bool); 3] {
         let values = [self.keep_missing, self.ignore_case, self.through_arrays];
-        std::array::from_fn(|place| (Self::NAMES[place], values[place]))
+        std::array::from_fn(|index| (Self::NAMES[index], values[index]))
     }
 
     pub(super) fn set(&mut self, name: &str, is_on: bool) -> Result<(), FieldsError> {
@@ -35,7 +39,8 @@ impl IndexOptions {
 }
 
 impl Default for IndexOptions {
-    /// The first and the last option only add keys that an index would otherwise leave out without a word.
+    /// The options of a definition that is a JSON object. `keep_missing` and `through_arrays` are on, because they only
+    /// add keys that an index would otherwise silently leave out.
     fn default() -> Self {
         Self { keep_missing: true, ignore_case: false, through_arrays: true }
     }

@@ -1,7 +1,15 @@
-//! A query of an index, and the judgement whether a row is a hit (X2, X3).
+//! Turns an index query into ranges of entries, and decides whether a row is a hit.
 //!
-//! The fields that must equal a value come first in an entry. They are its *stem*. The rest of the entry is its *position*:
-//! the terms of the other fields, and the key. A search can have several stems, because `42` may be a number or a text.
+//! An index entry is one *term* (an encoded value) for each field, followed by the key. Take an index on `/status` and
+//! `/price`, and a query for the status `open` and a price of 10 or more:
+//!
+//! - The leading fields that must equal a value make the entry's *stem*, here the term of `open`. A search can have
+//!   several stems, because a value such as `42` in a query may mean a number or a text.
+//! - The rest of the entry is its *position*, here the term of the price and the key. Results are sorted by position.
+//!
+//! An entry only nominates a key, because the replica may be stale (X2). Each replica sends a [reduced](Search::reduce)
+//! row, and the coordinator merges these and [evaluates](Search::evaluate) the result. A key with several matching
+//! values appears once, at the first of their positions (X3).
 
 use std::time::Duration;
 
@@ -17,17 +25,18 @@ use rondo_storage_engine::Order;
 pub struct Search {
     /// The index.
     pub fields: IndexFields,
-    /// The beginnings of the entries.
+    /// The prefixes that the entries must have.
     pub stems: Vec<String>,
     /// The number of terms in a position.
     pub terms: u8,
-    /// The positions, as ranges that do not overlap. The end of a range is not in it.
+    /// The matching positions, as ranges that do not overlap. The end of a range is exclusive.
     pub ranges: Vec<(Vec<u8>, Vec<u8>)>,
-    /// The time of the first page, in µs since 1970. The versions that were alive then decide on a key's position. Otherwise a
-    /// key would come again on a later page once its first sibling has expired. It does not travel to replicas.
+    /// The time of the first page, in µs since 1970. The versions that were alive then decide on a key's position.
+    /// Otherwise a key would come again on a later page once its first sibling has expired. The field is not sent to
+    /// replicas.
     pub began_us: Option<u64>,
-    /// In the request for a page: the replica also names the keys that have left the page while it was read, or within this time
-    /// before (X7). Needs cluster version 11.
+    /// In the request for a page: the replica also names the keys that have left the page while it was read, or within
+    /// this time before (X7). Needs cluster version 11.
     pub look_back: Option<Duration>,
 }
 
@@ -53,28 +62,31 @@ pub enum Range {
 pub(super) const ABOVE_ALL: u8 = 0xff;
 /// In a summary, precedes the terms of a version that is a hit.
 const HIT: u8 = 1;
+/// The most bytes that a term has in addition to its text or digits.
+const TERM_OVERHEAD_BYTES_MAX: usize = 7;
 
 impl Search {
-    /// The maximum number of stems, and of ranges: each field has two meanings.
+    /// The maximum number of stems, and of ranges: the value for each field has up to two meanings.
     pub const PARTS_MAX: usize = 1 << IndexFields::MAX;
-    /// The maximum length of a position or a stem in bytes. A term has up to seven bytes beside its value.
-    pub const POSITION_BYTES_MAX: usize = IndexFields::MAX * (TERM_BYTES_MAX + 7) + Key::KEY_BYTES_MAX;
+    /// The maximum length of a position or a stem in bytes.
+    pub const POSITION_BYTES_MAX: usize =
+        IndexFields::MAX * (TERM_BYTES_MAX + TERM_OVERHEAD_BYTES_MAX) + Key::KEY_BYTES_MAX;
 
-    /// Searches for entries whose leading fields each equal one of the values in `equal`, and whose next field is in the range.
-    /// The values have the form that the index [compares](IndexFields::compared).
+    /// Searches for entries whose leading fields each equal one of the values in `equal`, and whose next field is in
+    /// the range. The values have the form that the index [compares](IndexFields::compared).
     pub fn new(fields: IndexFields, equal: &[Vec<Literal>], range: &Range) -> Self {
-        let longer = |stems: Vec<String>, meanings: &Vec<Literal>| {
-            stems.iter().flat_map(|stem| meanings.iter().map(move |value| format!("{stem}{}", value.0))).collect()
-        };
-        let terms = fields.all().len().saturating_sub(equal.len()) as u8;
-        Self {
-            fields,
-            stems: equal.iter().fold(vec![String::new()], longer),
-            terms,
-            ranges: range.parts(terms),
-            began_us: None,
-            look_back: None,
+        // There is one stem for each combination of meanings.
+        let mut stems = vec![String::new()];
+        for meanings in equal {
+            let mut longer_stems = Vec::new();
+            for stem in &stems {
+                longer_stems.extend(meanings.iter().map(|value| format!("{stem}{}", value.0)));
+            }
+            stems = longer_stems;
         }
+
+        let terms = fields.all().len().saturating_sub(equal.len()) as u8;
+        Self { fields, stems, terms, ranges: range.byte_ranges(terms), began_us: None, look_back: None }
     }
 
     /// Searches for the keys that exceed a limit of the index.
@@ -94,9 +106,10 @@ impl Search {
         self.stems == [SKIPPED]
     }
 
-    /// The key in a position. Empty if the text is no position.
+    /// The key in a position. Empty if the text is not a position.
     pub fn key_of<'a>(&self, position: &'a str) -> &'a str {
-        position.splitn(usize::from(self.terms) + 1, END).nth(self.terms.into()).unwrap_or_default()
+        let terms = usize::from(self.terms);
+        position.splitn(terms + 1, END).nth(terms).unwrap_or_default()
     }
 
     /// The terms in a position: all that precedes the key.
@@ -104,8 +117,8 @@ impl Search {
         &position[..position.len() - self.key_of(position).len()]
     }
 
-    /// The terms of the positions that the stored versions of a row have, and the number of its entries. Any other entry of the
-    /// key is outdated, or not the first one of its version.
+    /// The terms of the positions that the stored versions of a row have, and the number of its entries. Any other
+    /// entry of the key is outdated, or not the first one of its version.
     pub fn positions_of(&self, object: &Object, order: Order) -> (Vec<String>, usize) {
         let versions = Versions::of(object, &self.fields);
         (self.positions_in(&versions, order), versions.entries)
@@ -113,23 +126,28 @@ impl Search {
 
     /// The terms of the positions that these versions have.
     pub fn positions_in(&self, versions: &Versions, order: Order) -> Vec<String> {
+        // The position of a skipped key has no terms.
         if self.is_for_skipped() {
-            return Vec::from_iter(versions.has_skipped.then(String::new));
+            return if versions.has_skipped { vec![String::new()] } else { Vec::new() };
         }
-        versions.all.iter().filter_map(|entries| self.first(entries, order)).map(str::to_owned).collect()
+        versions.all.iter().filter_map(|entries| self.first_position(entries, order)).map(str::to_owned).collect()
     }
 
-    /// What a replica sends of a row: its summary, in which each version has its position. A document stays whole, because
-    /// its fields merge one by one.
+    /// What a replica sends of a row: its summary, in which each version that is a hit has its position instead of its
+    /// value. A document stays whole, because its fields merge one by one.
     pub fn reduce(&self, object: Object, order: Order) -> Object {
         if object.is_document() {
             return object;
         }
-        object.summary_with(|json| self.terms_of(json, order).map_or_else(Vec::new, |terms| [&[HIT], &*terms].concat()))
+
+        object.summary_with(|json| match self.terms_of(json, order) {
+            Some(terms) => [&[HIT], &*terms].concat(),
+            None => Vec::new(),
+        })
     }
 
-    /// Judges a row that was [reduced](Self::reduce), or a merge of such rows. If it is a hit, returns the terms of its position and
-    /// its summary. `now_us` is the wall clock in µs since 1970.
+    /// Decides whether a [reduced](Self::reduce) row, or a merge of such rows, is a hit. If so, returns the terms of
+    /// its position and its summary. `now_us` is the wall clock in µs since 1970.
     pub fn evaluate(
         &self,
         mut row: Object,
@@ -168,44 +186,86 @@ impl Search {
 
     /// The terms in the position of a value, if it is a hit.
     fn terms_of(&self, json: &[u8], order: Order) -> Option<Vec<u8>> {
-        // Whether a key is skipped depends on all versions of its replica, who has nominated it.
+        // Whether a key is skipped depends on all versions at a replica together, so that replica's nomination is
+        // trusted.
         if self.is_for_skipped() {
             return Some(Vec::new());
         }
-        self.first(Versions::of_json(json, &self.fields).all.first()?, order).map(|terms| terms.as_bytes().to_vec())
+
+        let versions = Versions::of_json(json, &self.fields);
+        let terms = self.first_position(versions.all.first()?, order)?;
+        Some(terms.as_bytes().to_vec())
     }
 
-    fn first<'a>(&self, entries: &'a [String], order: Order) -> Option<&'a str> {
-        let positions = entries.iter().filter_map(|entry| self.stems.iter().find_map(|stem| entry.strip_prefix(stem)));
-        let is_inside =
-            |terms: &&str| self.ranges.iter().any(|(from, to)| (&from[..]..&to[..]).contains(&terms.as_bytes()));
-        positions.filter(is_inside).min_by(|one, other| order.compare(one, other))
+    /// The terms of the first position that the entries of one version have in this search, if any of them matches.
+    fn first_position<'a>(&self, entries: &'a [String], order: Order) -> Option<&'a str> {
+        let without_stem = |entry: &'a String| self.stems.iter().find_map(|stem| entry.strip_prefix(stem));
+        let positions = entries.iter().filter_map(without_stem);
+        positions.filter(|terms| self.is_in_range(terms.as_bytes())).min_by(|one, other| order.compare(one, other))
+    }
+
+    fn is_in_range(&self, terms: &[u8]) -> bool {
+        self.ranges.iter().any(|(from, to)| from.as_slice() <= terms && terms < to.as_slice())
     }
 }
 
 impl Range {
-    /// `terms`: the number of terms in a position.
-    fn parts(&self, terms: u8) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let without_end = |value: &Literal| value.0.trim_end_matches(END).as_bytes().to_vec();
+    /// The matching positions, as one range of bytes for each type of value. `terms` is the number of terms in a
+    /// position.
+    fn byte_ranges(&self, terms: u8) -> Vec<(Vec<u8>, Vec<u8>)> {
         let (lower, upper) = match self {
-            Self::Prefix(text) => return vec![(without_end(text), [without_end(text), vec![ABOVE_ALL]].concat())],
             Self::Between(lower, upper) => (lower.as_ref(), upper.as_ref()),
+            Self::Prefix(text) => {
+                let prefix = without_end(text);
+                return vec![(prefix.to_vec(), [prefix, &[ABOVE_ALL]].concat())];
+            }
         };
-        let Some(any) = lower.or(upper) else {
-            // Without a stem, the entries of skipped keys come before all terms.
+
+        let Some(any_bound) = lower.or(upper) else {
+            // Without a stem, the entries of skipped keys come before all terms. The range begins after them.
             let lowest = if terms == 0 { Vec::new() } else { vec![SKIPPED.as_bytes()[0] + 1] };
             return vec![(lowest, vec![ABOVE_ALL])];
         };
-        let part = |meaning: &Literal| {
-            let (first, end) = meaning.type_bounds();
-            // A term ends with a zero, so the same text with a one follows all positions that begin with it.
-            let edge = |bound: &Bound, is_after: bool| {
-                let value = bound.meanings.iter().find(|value| value.type_bounds() == (first, end))?;
-                Some([without_end(value), vec![is_after.into()]].concat())
-            };
-            let from = lower.map_or(Some(vec![first]), |bound| edge(bound, !bound.is_inclusive))?;
-            Some((from, upper.map_or(Some(vec![end]), |bound| edge(bound, bound.is_inclusive))?))
-        };
-        any.meanings.iter().filter_map(part).collect()
+
+        any_bound.meanings.iter().filter_map(|meaning| range_of_type(meaning, lower, upper)).collect()
     }
+}
+
+/// The positions between the bounds among values of the same type as `example`. A missing bound extends to the end of
+/// that type. `None` if one of the bounds has no meaning of the type.
+fn range_of_type(example: &Literal, lower: Option<&Bound>, upper: Option<&Bound>) -> Option<(Vec<u8>, Vec<u8>)> {
+    let (type_start, type_end) = example.type_bounds();
+
+    let from = match lower {
+        Some(bound) if bound.is_inclusive => before(bound.meaning_like(example)?),
+        Some(bound) => after(bound.meaning_like(example)?),
+        None => vec![type_start],
+    };
+    let to = match upper {
+        Some(bound) if bound.is_inclusive => after(bound.meaning_like(example)?),
+        Some(bound) => before(bound.meaning_like(example)?),
+        None => vec![type_end],
+    };
+    Some((from, to))
+}
+
+impl Bound {
+    /// The meaning that has the same type as `example`.
+    fn meaning_like(&self, example: &Literal) -> Option<&Literal> {
+        self.meanings.iter().find(|meaning| meaning.type_bounds() == example.type_bounds())
+    }
+}
+
+/// The lowest position that can begin with the value's term. It is the term itself, which ends with a zero.
+fn before(value: &Literal) -> Vec<u8> {
+    [without_end(value), &[0]].concat()
+}
+
+/// The first bytes above all positions that begin with the value's term: the term with a one instead of its zero.
+fn after(value: &Literal) -> Vec<u8> {
+    [without_end(value), &[1]].concat()
+}
+
+fn without_end(value: &Literal) -> &[u8] {
+    value.0.trim_end_matches(END).as_bytes()
 }

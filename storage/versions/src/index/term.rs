@@ -1,7 +1,9 @@
-//! Terms: plain JSON values as texts whose byte order is the order of the values. Byte table: `docs/internals/formats.md`.
+//! Encodes the values of indexed fields as *terms*: strings whose byte order is the order of the values. Byte table:
+//! `docs/internals/formats.md`.
 //!
-//! A term ends with a zero and has no other, so terms can follow each other. It is UTF-8, so a listing can treat a position
-//! in an index like a key.
+//! Only *plain* values have a term: `null`, booleans, numbers and strings. The first character of a term gives the
+//! type. A term ends with a zero byte and has no other, so the terms of several fields can be concatenated. It is
+//! UTF-8, so a listing can treat a position in an index like a key.
 
 use std::borrow::Cow;
 
@@ -9,12 +11,16 @@ use unicase::UniCase;
 
 /// The maximum length of a text, and of the digits of a number. The bytes 0 and 1 count twice.
 pub const TERM_BYTES_MAX: usize = 512;
+/// The last character of every term.
 pub(super) const END: char = '\0';
 
 /// The term of a field that a value lacks. It is below all others, and of no type, so no range with a bound has it.
 pub(super) const MISSING: &str = "_\0";
 
-/// The first character of a term. Their order is that of jq.
+/// The bytes that the term of a text has in addition to the text: its type and its end.
+const TEXT_OVERHEAD_BYTES: usize = 2;
+
+// The first character of a term. The types are in the same order as in jq.
 const NULL: char = 'a';
 const FALSE: char = 'b';
 const TRUE: char = 'c';
@@ -23,7 +29,7 @@ const ZERO: char = 'e';
 const POSITIVE: char = 'f';
 const TEXT: char = 't';
 
-/// A JSON value that is neither an array nor an object.
+/// A JSON value that is neither an array nor an object, held as its term.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Literal(pub(super) String);
 
@@ -32,7 +38,7 @@ pub struct Literal(pub(super) String);
 pub(super) struct TooLong;
 
 impl Literal {
-    /// Reads a JSON text. `None` if it is no plain value, or too long.
+    /// Reads a JSON text. `None` if it is not a plain value, or is too long.
     pub fn of_json(json: &str) -> Option<Self> {
         let value: &serde_json::value::RawValue = serde_json::from_str(json).ok()?;
         of_value(value.get()).ok()?.map(Self)
@@ -53,7 +59,7 @@ impl Literal {
         folded(self.0).ok().map(Self)
     }
 
-    /// The first characters of the terms of its type: the lowest one, and the one after the highest.
+    /// The range of first bytes that the terms of its JSON type have. The end is exclusive.
     pub(super) fn type_bounds(&self) -> (u8, u8) {
         let (first, last) = match char::from(self.0.as_bytes()[0]) {
             FALSE | TRUE => (FALSE, TRUE),
@@ -66,17 +72,25 @@ impl Literal {
 
 /// The term of a valid JSON value. Arrays and objects have none.
 pub(super) fn of_value(json: &str) -> Result<Option<String>, TooLong> {
-    let word = |tag| Ok(Some(String::from_iter([tag, END])));
-    match json.as_bytes().first() {
-        None | Some(b'[' | b'{') => Ok(None),
-        Some(b'n') => word(NULL),
-        Some(b'f') => word(FALSE),
-        Some(b't') => word(TRUE),
-        Some(b'"') if !json.contains('\\') => of_text(&json[1..json.len() - 1]).map(Some),
-        // Half of a surrogate pair is no text that a query could name, so its key counts as skipped.
-        Some(b'"') => of_text(&serde_json::from_str::<String>(json).map_err(|_| TooLong)?).map(Some),
-        Some(_) => of_number(json).map(Some),
-    }
+    let term = match json.as_bytes().first() {
+        None | Some(b'[' | b'{') => return Ok(None),
+        Some(b'n') => of_tag(NULL),
+        Some(b'f') => of_tag(FALSE),
+        Some(b't') => of_tag(TRUE),
+        Some(b'"') if !json.contains('\\') => of_text(&json[1..json.len() - 1])?,
+        Some(b'"') => {
+            // No query can name a string with half of a surrogate pair, so its key is skipped as if it were too long.
+            let unescaped = serde_json::from_str::<String>(json).map_err(|_| TooLong)?;
+            of_text(&unescaped)?
+        }
+        Some(_) => of_number(json)?,
+    };
+    Ok(Some(term))
+}
+
+/// The term of a value that its first character describes completely.
+fn of_tag(tag: char) -> String {
+    String::from_iter([tag, END])
 }
 
 /// A term after Unicode's full case folding. Each character is folded by itself, so a prefix stays a prefix.
@@ -84,11 +98,17 @@ pub(super) fn folded(term: String) -> Result<String, TooLong> {
     if !term.starts_with(TEXT) {
         return Ok(term);
     }
-    // The first character, the escapes and the end have no case.
-    Some(UniCase::new(term).to_folded_case()).filter(|term| term.len() <= TERM_BYTES_MAX + 2).ok_or(TooLong)
+
+    // The whole term can be folded, because that changes neither the first character, nor the escapes, nor the end.
+    let folded = UniCase::new(term).to_folded_case();
+    if folded.len() > TERM_BYTES_MAX + TEXT_OVERHEAD_BYTES {
+        return Err(TooLong);
+    }
+    Ok(folded)
 }
 
 fn of_text(text: &str) -> Result<String, TooLong> {
+    // A zero would end the term, so the bytes 0 and 1 are escaped as 1 1 and 1 2. That keeps their order.
     let mut escaped = Cow::Borrowed(text);
     if text.len() <= TERM_BYTES_MAX && text.bytes().any(|byte| byte <= 1) {
         escaped = text.replace('\u{1}', "\u{1}\u{2}").replace(END, "\u{1}\u{1}").into();
@@ -96,31 +116,44 @@ fn of_text(text: &str) -> Result<String, TooLong> {
     if escaped.len() > TERM_BYTES_MAX {
         return Err(TooLong);
     }
-    let mut term = String::with_capacity(escaped.len() + 2);
+
+    let mut term = String::with_capacity(escaped.len() + TEXT_OVERHEAD_BYTES);
     term.push(TEXT);
     term.push_str(&escaped);
     term.push(END);
     Ok(term)
 }
 
-/// A number is written as 0.DIGITS times ten to an exponent, with the exponent first. No digit is lost, unlike in a float.
+/// Encodes a number as 0.DIGITS times ten to an exponent, with the exponent first. No digit is lost, unlike in a float.
 fn of_number(json: &str) -> Result<String, TooLong> {
-    let (is_negative, unsigned) = json.strip_prefix('-').map_or((false, json), |rest| (true, rest));
+    let is_negative = json.starts_with('-');
+    let unsigned = json.strip_prefix('-').unwrap_or(json);
     let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let all = [whole, fraction].concat();
-    let significant = all.trim_start_matches('0');
+
+    let all_digits = [whole, fraction].concat();
+    let significant = all_digits.trim_start_matches('0');
     let digits = significant.trim_end_matches('0');
     if digits.is_empty() {
-        return Ok(String::from_iter([ZERO, END]));
+        return Ok(of_tag(ZERO));
     }
+    if digits.len() > TERM_BYTES_MAX {
+        return Err(TooLong);
+    }
+
+    // Moving the decimal point before the first significant digit changes the exponent.
+    let written_exponent = exponent.parse::<i32>().map_err(|_| TooLong)?;
     let shift = significant.len() as i64 - fraction.len() as i64;
-    let exponent = exponent.parse::<i32>().ok().and_then(|exponent| i16::try_from(i64::from(exponent) + shift).ok());
-    let exponent = exponent.filter(|_| digits.len() <= TERM_BYTES_MAX).ok_or(TooLong)?.abs_diff(i16::MIN);
+    let signed_exponent = i16::try_from(i64::from(written_exponent) + shift).map_err(|_| TooLong)?;
+
+    // The exponent is counted from its lowest value, so that its four hexadecimal digits sort correctly.
+    let exponent = signed_exponent.abs_diff(i16::MIN);
     if !is_negative {
         return Ok(format!("{POSITIVE}{exponent:04x}{digits}{END}"));
     }
-    // The order is reversed. The tilde is above all digits, so that -0.12 comes before -0.1.
+
+    // Negative numbers sort in reverse, so the exponent and the digits are inverted. The tilde is above all digits, so
+    // that -0.12 comes before -0.1.
     let digits = String::from_iter(digits.bytes().map(|digit| char::from(b'9' - digit + b'0')));
     Ok(format!("{NEGATIVE}{:04x}{digits}~{END}", !exponent))
 }

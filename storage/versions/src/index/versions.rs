@@ -1,4 +1,14 @@
-//! The terms that the versions of an object have at the fields of an index (X1, X4).
+//! Computes the index entries of an object, for the store when it writes a row and for a search when it checks one.
+//!
+//! An entry is one *term* (an encoded value) for each field of the index. A field that is an array has a term for each
+//! item, and the value then has an entry for each combination of its fields' terms.
+//!
+//! Every stored version is indexed, including those that readers do not get, because a merge may bring any of them to
+//! the front (X1). A document has no whole versions, so each combination of its fields' concurrent values counts as
+//! one.
+//!
+//! No write fails because of an index (X4). If a key has too many entries or too long a value, it is *skipped*: it gets
+//! a special entry, by which a query can list such keys.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,47 +28,76 @@ pub const ENTRIES_MAX: usize = 1_000;
 /// Stands before the key in the entry of a key that exceeds a limit. No term begins with it.
 pub(super) const SKIPPED: &str = "!";
 
-/// The terms of one value: one for a plain value, and one for each different plain value in an array.
+/// The terms of one field: one for a plain value, and one for each different plain value in an array.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Terms {
     all: SmallVec<String, 1>,
+    /// Whether a value has no term because it is too long.
     has_too_long: bool,
 }
 
 impl Terms {
-    /// `json` is valid.
+    /// The terms of a field with this valid JSON value.
     fn of(json: &[u8], field: &Field) -> Self {
         let mut terms = Self::default();
-        if !json.starts_with(b"[") {
-            let all = terms.term_of(json, field).into_iter().collect();
-            return Self { all, ..terms };
+        if json.starts_with(b"[") {
+            terms.all = terms.terms_of_items(json, field).into_iter().collect();
+        } else if let Some(term) = terms.term_of(json, field) {
+            terms.all.push(term);
         }
-        // One term too many is enough to know that the limit is exceeded.
-        let (mut different, mut spellings) = (BTreeSet::new(), BTreeSet::<&[u8]>::new());
-        let _ = Cursor::of_valid(json).each(|items, _| {
-            // A long array can only be indexed if it repeats its items, and making a term takes longer than finding one.
-            let item = items.value();
-            if !spellings.contains(item) {
-                spellings.extend((spellings.len() <= ENTRIES_MAX).then_some(item));
-                different.extend(terms.term_of(item, field));
-            }
-            if different.len() > ENTRIES_MAX { Err(()) } else { Ok(()) }
-        });
-        Self { all: different.into_iter().collect(), ..terms }
+        terms
     }
 
+    /// The different terms of the items in an array. It stops as soon as there are too many.
+    fn terms_of_items(&mut self, array: &[u8], field: &Field) -> BTreeSet<String> {
+        let mut different = BTreeSet::new();
+
+        // A long array can only be indexed if it repeats its items. Looking an item up takes less time than making its
+        // term.
+        let mut seen_items = BTreeSet::<&[u8]>::new();
+
+        // The error only ends the walk.
+        let _ = Cursor::of_valid(array).each_part(|cursor, _| {
+            let item = cursor.value();
+            if seen_items.contains(item) {
+                return Ok(());
+            }
+            if seen_items.len() <= ENTRIES_MAX {
+                seen_items.insert(item);
+            }
+
+            if let Some(term) = self.term_of(item, field) {
+                different.insert(term);
+            }
+
+            // One term too many is enough to know that the limit is exceeded.
+            if different.len() > ENTRIES_MAX { Err(()) } else { Ok(()) }
+        });
+        different
+    }
+
+    /// The term of one value. If that is too long, this sets `has_too_long` instead.
     fn term_of(&mut self, json: &[u8], field: &Field) -> Option<String> {
-        let term = term::of_value(std::str::from_utf8(json).ok()?).transpose()?;
-        let term = if field.ignores_case { term.and_then(term::folded) } else { term };
+        let json = std::str::from_utf8(json).ok()?;
+        let mut term = term::of_value(json).transpose()?;
+        if field.ignores_case {
+            term = term.and_then(term::folded);
+        }
+
         self.has_too_long |= term == Err(TooLong);
         term.ok()
     }
 
-    /// What an entry has of a field: these terms, or that of a missing field. `None` if the version has no entries.
+    /// The terms that entries use for the field: these, or the term of a missing field. `None` if the field is missing
+    /// although it is required, so that the version has no entries.
     fn in_entry(&self, may_lack: bool) -> Option<&Self> {
         static LACKING: LazyLock<Terms> =
             LazyLock::new(|| Terms { all: SmallVec::from([MISSING.into()]), has_too_long: false });
-        if self.is_absent() { may_lack.then(|| &*LACKING) } else { Some(self) }
+
+        if !self.is_absent() {
+            return Some(self);
+        }
+        if may_lack { Some(&LACKING) } else { None }
     }
 
     fn is_absent(&self) -> bool {
@@ -66,37 +105,41 @@ impl Terms {
     }
 }
 
-/// The entries of some versions, without their key. Each is one term of each field.
+/// The entries that the versions of one object have in one index. Here an entry is only its terms, without the key.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Versions {
     /// For each version its entries, sorted.
     pub(super) all: SmallVec<SmallVec<String, 1>, 1>,
+    /// The number of entries of all versions. Above [`ENTRIES_MAX`], `all` is empty.
     pub(super) entries: usize,
+    /// Whether the key exceeds a limit, and so has the entry [`SKIPPED`].
     pub(super) has_skipped: bool,
 }
 
 impl Versions {
-    /// For each of the indexes, all versions that an object stores. Each value is read once.
+    /// For each of the indexes, the entries of all versions that an object stores. Each value is read once.
     pub fn of_each(object: &Object, indexes: &[&IndexFields]) -> SmallVec<Self, 1> {
-        let mut reading = Reading::new(indexes);
+        let mut collector = EntryCollector::new(indexes);
         if object.is_document() {
-            reading.add_document(object);
+            collector.add_document(object);
         } else {
-            object.values().for_each(|json| reading.add_json(json));
+            for json in object.values() {
+                collector.add_json(json);
+            }
         }
-        reading.versions
+        collector.versions
     }
 
     pub(super) fn of(object: &Object, index: &IndexFields) -> Self {
         Self::of_each(object, &[index]).swap_remove(0)
     }
 
-    /// One version.
+    /// The entries of a single value.
     pub(super) fn of_json(json: &[u8], index: &IndexFields) -> Self {
         let indexes = [index];
-        let mut reading = Reading::new(&indexes);
-        reading.add_json(json);
-        reading.versions.swap_remove(0)
+        let mut collector = EntryCollector::new(&indexes);
+        collector.add_json(json);
+        collector.versions.swap_remove(0)
     }
 
     /// Whether the key has no entry at all.
@@ -109,99 +152,138 @@ impl Versions {
         self.all.iter().flatten().map(|entry| 2 * size_of::<String>() + entry.capacity()).sum()
     }
 
-    /// The entries of all versions, and that of a key which exceeds a limit.
+    /// The entries to store: those of all versions, and the entry of a key that exceeds a limit.
     pub fn entries(&self) -> BTreeMap<&str, Neighbours> {
-        let mut all = BTreeMap::from_iter(self.has_skipped.then_some((SKIPPED, Neighbours::NONE)));
+        let mut all = BTreeMap::new();
+        if self.has_skipped {
+            all.insert(SKIPPED, Neighbours::NONE);
+        }
+
         for version in &self.all {
-            for (place, terms) in version.iter().enumerate() {
-                let own = Neighbours::at(version, place);
+            for (index, terms) in version.iter().enumerate() {
+                let own = Neighbours::at(version, index);
                 all.entry(terms).and_modify(|shared| *shared = shared.farthest(own)).or_insert(own);
             }
         }
         all
     }
 
-    fn add_choices<'a>(&mut self, index: &IndexFields, choices: &[&'a Vec<Terms>], chosen: &mut Vec<&'a Terms>) {
-        let Some((first, rest)) = choices.split_first() else { return self.add(index, chosen) };
+    /// Adds a version for each combination of a document's concurrent values. `chosen` has one value for each of the
+    /// first fields, and `choices` has all values of each remaining field.
+    fn add_combinations<'a>(&mut self, index: &IndexFields, choices: &[&'a Vec<Terms>], chosen: &mut Vec<&'a Terms>) {
+        let Some((next_field, later_fields)) = choices.split_first() else { return self.add(index, chosen) };
+
         let may_lack = index.may_lack(chosen.len());
-        for terms in first.iter().filter_map(|terms| terms.in_entry(may_lack)) {
-            if self.entries <= ENTRIES_MAX {
-                chosen.push(terms);
-                self.add_choices(index, rest, chosen);
-                chosen.pop();
+        for terms in next_field.iter().filter_map(|terms| terms.in_entry(may_lack)) {
+            if self.entries > ENTRIES_MAX {
+                return;
             }
+            chosen.push(terms);
+            self.add_combinations(index, later_fields, chosen);
+            chosen.pop();
         }
     }
 
-    fn add(&mut self, index: &IndexFields, fields: &[&Terms]) {
-        let fields = fields.iter().enumerate().map(|(place, terms)| terms.in_entry(index.may_lack(place)));
-        let Some(fields) = fields.collect::<Option<SmallVec<_, { IndexFields::MAX }>>>() else { return };
-        self.entries += fields.iter().map(|terms| terms.all.len()).product::<usize>().max(1);
-        self.has_skipped |= self.entries > ENTRIES_MAX || fields.iter().any(|terms| terms.has_too_long);
-        if self.entries > ENTRIES_MAX {
-            return self.all.clear();
+    /// Adds one version, given the terms of each field of the index.
+    fn add(&mut self, index: &IndexFields, found: &[&Terms]) {
+        let mut fields = SmallVec::<&Terms, { IndexFields::MAX }>::new();
+        for (number, terms) in found.iter().enumerate() {
+            let Some(terms) = terms.in_entry(index.may_lack(number)) else { return };
+            fields.push(terms);
         }
-        let longer = |heads: SmallVec<String, 1>, terms: &&Terms| {
-            heads.iter().flat_map(|head| terms.all.iter().map(move |term| [&head[..], term].concat())).collect()
-        };
-        self.all.push(fields.iter().fold(SmallVec::from([String::new()]), longer));
+
+        let combinations: usize = fields.iter().map(|terms| terms.all.len()).product();
+        self.entries += combinations.max(1);
+        if self.entries > ENTRIES_MAX {
+            self.has_skipped = true;
+            self.all.clear();
+            return;
+        }
+        self.has_skipped |= fields.iter().any(|terms| terms.has_too_long);
+
+        // Each field extends every entry so far by each of its terms.
+        let mut entries: SmallVec<String, 1> = SmallVec::from([String::new()]);
+        for terms in &fields {
+            let longer =
+                entries.iter().flat_map(|prefix| terms.all.iter().map(move |term| [&prefix[..], term].concat()));
+            entries = longer.collect();
+        }
+        self.all.push(entries);
     }
 }
 
-/// The versions of one object in several indexes, while its values are read.
-struct Reading<'a> {
+/// Collects the entries of one object in several indexes. A field that the indexes share is read only once.
+struct EntryCollector<'a> {
     indexes: &'a [&'a IndexFields],
     /// The fields of all indexes, sorted, and each once.
     fields: SmallVec<&'a Field, { IndexFields::MAX }>,
+    /// The result for each of `indexes`.
     versions: SmallVec<Versions, 1>,
 }
 
-impl<'a> Reading<'a> {
+impl<'a> EntryCollector<'a> {
     fn new(indexes: &'a [&'a IndexFields]) -> Self {
         let mut fields = SmallVec::<_, { IndexFields::MAX }>::from_iter(indexes.iter().flat_map(|index| index.all()));
         fields.sort_unstable();
         fields.dedup();
+
         Self { indexes, fields, versions: indexes.iter().map(|_| Versions::default()).collect() }
     }
 
-    /// A value that is not JSON has no entries.
+    /// Adds one sibling. A value that is not JSON has no entries.
     fn add_json(&mut self, json: &[u8]) {
         if let Some(terms) = self.terms_in(json) {
-            self.share(&terms, Versions::add);
+            self.add_to_each_index(&terms, Versions::add);
         }
     }
 
     /// The terms of each field. `None` if the value is not JSON.
     fn terms_in(&self, json: &[u8]) -> Option<SmallVec<Terms, { IndexFields::MAX }>> {
         let parts = select_each(json, &self.pointers()).ok()?;
-        let terms = parts.into_iter().zip(&self.fields).map(|(part, field)| {
-            let found = part.ok().and_then(|part| found_at(field, part, json, &field.names));
-            found.map(|json| Terms::of(&json, field)).unwrap_or_default()
-        });
-        Some(terms.collect())
+
+        let mut terms = SmallVec::new();
+        for (part, field) in parts.into_iter().zip(&self.fields) {
+            let value = part.ok().and_then(|part| found_at(field, part, json, &field.names));
+            terms.push(match value {
+                Some(value) => Terms::of(&value, field),
+                None => Terms::default(),
+            });
+        }
+        Some(terms)
     }
 
-    /// Any combination of the values that the fields have is a version.
+    /// Adds a document. Each combination of the values that its fields store counts as a version.
     fn add_document(&mut self, document: &Object) {
-        let stored = document
-            .stored_at(&self.pointers(), |number, part, json, names| found_at(self.fields[number], part, json, names));
-        let of_fields = stored
-            .iter()
-            .zip(&self.fields)
-            .map(|(values, field)| Vec::from_iter(values.iter().map(|json| Terms::of(json, field))));
-        let mut choices = Vec::from_iter(of_fields);
-        if self.indexes.iter().any(|index| index.may_lack(index.all().len() - 1)) {
+        let pointers = self.pointers();
+        let stored =
+            document.stored_at(&pointers, |number, part, json, names| found_at(self.fields[number], part, json, names));
+
+        // For each field, the terms of each of its values.
+        let mut choices = Vec::with_capacity(stored.len());
+        for (values, field) in stored.iter().zip(&self.fields) {
+            choices.push(Vec::from_iter(values.iter().map(|json| Terms::of(json, field))));
+        }
+
+        let keeps_missing_fields = self.indexes.iter().any(|index| index.may_lack(index.all().len() - 1));
+        if keeps_missing_fields {
             self.add_missing(document, &mut choices);
         }
-        self.share(&choices, |versions, index, choices| versions.add_choices(index, choices, &mut Vec::new()));
+
+        self.add_to_each_index(&choices, |versions, index, choices| {
+            versions.add_combinations(index, choices, &mut Vec::new())
+        });
     }
 
-    /// A document can lack a field of which it stores hidden values. Only then is the lack a further choice. If it always were,
-    /// a query would read all documents of its stem before it came to the first one that has the field.
+    /// Adds "missing" as a further choice for each field that the document does not show. It may still store hidden
+    /// values there.
+    ///
+    /// If every field had that choice, every document would have an entry for a missing field. Those entries sort
+    /// first, so a query would read all documents with its leading values before it came to one that has the field.
     fn add_missing(&self, document: &Object, choices: &mut [Vec<Terms>]) {
         let mut rendered = document.clone();
         rendered.render();
         let shown = rendered.values().next().and_then(|json| self.terms_in(json));
+
         for (number, choices) in choices.iter_mut().enumerate() {
             let is_lacking = shown.as_ref().is_none_or(|shown| shown[number].is_absent());
             if is_lacking && !choices.iter().any(Terms::is_absent) {
@@ -214,17 +296,19 @@ impl<'a> Reading<'a> {
         self.fields.iter().map(|field| &field.names[..]).collect()
     }
 
-    /// Gives each index what was found at its fields.
-    fn share<T>(&mut self, by_field: &[T], add: impl Fn(&mut Versions, &IndexFields, &[&T])) {
+    /// Calls `add` for each index, with what was found at its own fields. `by_field` is in the order of `self.fields`.
+    fn add_to_each_index<T>(&mut self, by_field: &[T], add: impl Fn(&mut Versions, &IndexFields, &[&T])) {
         for (index, versions) in self.indexes.iter().zip(&mut self.versions) {
             let found = |field: &Field| &by_field[self.fields.partition_point(|other| *other < field)];
-            add(versions, index, &SmallVec::<_, { IndexFields::MAX }>::from_iter(index.all().iter().map(found)));
+            let of_index = SmallVec::<_, { IndexFields::MAX }>::from_iter(index.all().iter().map(found));
+            add(versions, index, &of_index);
         }
     }
 }
 
-/// What a field has in a JSON text. `part` is what the names lead to as a plain pointer. If there is one, they meet no array that
-/// they could lead through, so most values are read only once.
+/// The value of a field in a JSON text. `part` is what the names lead to as an ordinary JSON Pointer.
+///
+/// If there is such a part, the names meet no array that they could lead through. So most values are read only once.
 fn found_at<'a>(field: &Field, part: Option<&'a [u8]>, json: &[u8], names: &[String]) -> Option<Cow<'a, [u8]>> {
     match part {
         None if field.leads_through_arrays => arrays::gather(json, names).map(Cow::Owned),

@@ -1,7 +1,15 @@
-//! Ends the increments of a life that was shortened (D4).
+//! Keeps expired increments out of a new document, after a TTL was shortened (D4).
 //!
-//! A replica that has missed the shorter TTL counts on in the same tally, which then reaches into the key's next life. So the
-//! write that shortens a TTL notes the total of each tally. Once that life has ended, the note counts as **taken**.
+//! Each storage instance adds its increments to a tally of its own. That can carry old increments past an expiry:
+//!
+//! 1. The tally of n1 is 10. Ann shortens the TTL at n2, and the document expires.
+//! 2. n1 has missed the shorter TTL, and adds 1 to the same tally.
+//! 3. That write belongs to the key's next document, whose readers would get 11 instead of 1.
+//!
+//! So the write that shortens a TTL notes the total of each tally in an entry of [`Kind::Ending`]. Once the document
+//! has expired, that note counts as [`Kind::Taken`]: its total is subtracted from the tally.
+
+use std::cell::LazyCell;
 
 use super::{Counter, Taken, Tally};
 use crate::document::draft::Draft;
@@ -9,39 +17,58 @@ use crate::document::entries::{self, Entry, Kind};
 use crate::document::life::Life;
 use crate::wire::zigzag;
 
-/// The entries of [`Kind::Taken`] that follow from the notes of ended lives.
-pub(in crate::document) fn ended<'a>(entries: &[Entry<'a>]) -> Vec<Entry<'a>> {
-    let life = std::cell::LazyCell::new(|| Life::of(entries.iter().copied()));
-    let has_gone_on = |note: &&Entry<'a>| {
-        let tallies = Counter::of(entries::here(entries, note.path)).tallies;
-        tallies.iter().any(|tally| tally.run == Taken::of(**note).run && life.has(&tally.entry))
-    };
-    let notes = entries.iter().filter(|entry| entry.kind == Kind::Ending && !life.has(entry));
-    notes.filter(has_gone_on).map(|note| Entry { kind: Kind::Taken, ..*note }).collect()
+/// Derives an entry of [`Kind::Taken`] from each note of an expired document whose tally has continued in the present
+/// one.
+pub(in crate::document) fn taken_by_expiry<'a>(entries: &[Entry<'a>]) -> Vec<Entry<'a>> {
+    let life = LazyCell::new(|| Life::of(entries.iter().copied()));
+    let mut taken = Vec::new();
+
+    for note in entries.iter().filter(|entry| entry.kind == Kind::Ending && !life.has(entry)) {
+        let run = Taken::of(*note).run;
+        let counter = Counter::of(entries::at(entries, note.path));
+
+        let has_continued = counter.tallies.iter().any(|tally| tally.run == run && life.has(&tally.entry));
+        if has_continued {
+            taken.push(Entry { kind: Kind::Taken, ..*note });
+        }
+    }
+    taken
 }
 
 impl Draft<'_> {
-    /// Notes the tallies of other instances if the write shortens the TTL, and removes the notes that have served.
-    pub(in crate::document) fn update_endings(&mut self, is_shortened: bool) {
+    /// Removes the notes that are no longer needed. If the write shortens the TTL, notes the tallies of other
+    /// instances.
+    pub(in crate::document) fn update_endings(&mut self, shortens_ttl: bool) {
         for entry in self.held {
             if entry.kind == Kind::Ending {
-                // It is derived anew each time, because a renewal may still turn up that joins the two lives.
-                self.discard(&Entry { kind: Kind::Taken, ..*entry });
-                let is_spent = self.life.has(entry) && (is_shortened || self.author.is_stable(entry));
-                if is_spent || !self.counter_at(entry.path).has_run(Taken::of(*entry).run) {
-                    self.discard(entry);
-                }
-            } else if is_shortened && self.is_counting_tally(entry) {
-                let tally @ Tally { run, total, .. } = Tally::of(*entry);
-                if !self.author.continues(&tally) {
-                    let numbers = [run.actor.0, run.origin, entry.dot.counter, zigzag(total)];
-                    self.add_numbers(entry.path, Kind::Ending, numbers);
-                }
+                self.tidy_ending(entry, shortens_ttl);
+            } else if shortens_ttl && self.is_counting_tally(entry) {
+                self.note_ending(&Tally::of(*entry));
             }
         }
     }
 
-    /// Whether the entry is a tally of the present life that the write leaves.
+    fn tidy_ending(&mut self, note: &Entry<'_>, shortens_ttl: bool) {
+        // The entry that `taken_by_expiry` derives is never stored, because a renewal may still arrive and show that
+        // the document did not expire.
+        self.discard(&Entry { kind: Kind::Taken, ..*note });
+
+        // Before the expiry, a note is spent if this write makes new ones, or if all replicas know the shorter TTL.
+        let is_spent = self.life.has(note) && (shortens_ttl || self.author.is_stable(note));
+        if is_spent || !self.counter_at(note.path).has_run(Taken::of(*note).run) {
+            self.discard(note);
+        }
+    }
+
+    fn note_ending(&mut self, tally: &Tally<'_>) {
+        if self.author.continues(tally) {
+            return;
+        }
+        let numbers = [tally.run.actor.0, tally.run.origin, tally.entry.dot.counter, zigzag(tally.total)];
+        self.add_numbers(tally.entry.path, Kind::Ending, numbers);
+    }
+
+    /// Whether the entry is an unexpired tally that the write keeps.
     fn is_counting_tally(&self, entry: &Entry<'_>) -> bool {
         entry.kind == Kind::Tally && self.life.has(entry) && self.keeps(entry)
     }

@@ -1,8 +1,14 @@
-//! Folds the tallies of runs that have ended, so that crashes do not grow a counter for ever.
+//! Folds old tallies of a counter into one, so that the counter does not grow for ever.
 //!
-//! Only tallies that all replicas hold in their final state are folded. The oldest one stays, and a **carry** adds the others to it.
-//! So a concurrent write that removes the counter also ends the carry. Replicas that fold at the same time go by agreements of which
-//! one includes the other, so the carry with the most runs has all that the others have.
+//! Each storage instance adds its increments to a tally of its own, and the increments in one tally are a *run*. A node
+//! that crashes takes a new instance, so every crash can leave another tally behind. An increment folds these tallies
+//! once there are too many.
+//!
+//! Only tallies that all replicas hold in their final state are folded. The oldest one stays, and an entry called a
+//! **carry** adds the sum of the others to it. So a concurrent write that removes the counter also ends the carry.
+//!
+//! Two replicas can fold at the same time. Each goes by a stable context, and one of those contexts includes the other.
+//! So the carry with the most runs includes everything that the other carries have, and only that one counts.
 
 use rondo_simulation::reached;
 
@@ -12,16 +18,19 @@ use crate::document::entries::{Entry, Kind};
 use crate::wire::{from_zigzag, zigzag};
 use crate::{ActorId, Dot};
 
-/// How many tallies of ended runs a counter keeps. A context from before a fold cannot set the counter, so folds are rare.
+/// How many tallies of ended runs a counter keeps. A context from before a fold cannot set the counter, so folds are
+/// rare.
 const ENDED_MAX: usize = 6;
 
+/// A decoded entry of [`Kind::Carry`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Carry<'a> {
     pub(super) entry: Entry<'a>,
-    /// The run to which it adds.
+    /// The run of the oldest tally, to which the carry adds.
     pub(super) run: Run,
-    /// How many runs it stands for, and their last counter.
+    /// How many runs were folded into it.
     runs: u64,
+    /// The highest dot counter in those runs.
     upto: u64,
     pub(super) total: i64,
 }
@@ -34,48 +43,73 @@ impl<'a> Carry<'a> {
 }
 
 impl<'a> Counter<'a> {
+    /// The carry that counts for a run.
     pub(super) fn carry_of(&self, run: Run) -> Option<&Carry<'a>> {
         self.carries.iter().filter(|carry| carry.run == run).max_by_key(|carry| (carry.runs, carry.entry.rank()))
     }
 
-    /// Whether the increment with this counter may have been folded.
+    /// Whether the increment with this dot counter may have been folded.
     pub(super) fn may_carry(&self, counter: u64) -> bool {
         self.carries.iter().any(|carry| (carry.run.origin..=carry.upto).contains(&counter) && self.has_run(carry.run))
     }
 }
 
 impl<'a> Draft<'a> {
-    /// The tallies of the runs that all replicas know to have ended, the oldest first, if there are too many.
+    /// The tallies whose runs have ended, the oldest first. Empty unless there are enough of them for a fold.
     pub(super) fn due_for_fold(&self, counter: &Counter<'a>) -> Vec<Tally<'a>> {
-        let has_ended = |tally: &Tally<'_>| {
-            let mut later = counter.tallies.iter().map(|next| next.run).filter(|next| next.follows(tally.run));
-            let is_followed =
-                later.any(|next| self.author.stable.contains(Dot { actor: next.actor, counter: next.origin }));
-            self.author.is_stable(&tally.entry) && (is_followed || self.author.gone.contains(&tally.run.actor))
-        };
-        let mut ended: Vec<_> =
-            counter.tallies.iter().copied().filter(|it| self.life.has(&it.entry) && has_ended(it)).collect();
+        let is_foldable = |tally: &Tally<'_>| self.life.has(&tally.entry) && self.is_final(tally, counter);
+        let mut ended: Vec<_> = counter.tallies.iter().copied().filter(is_foldable).collect();
+        if ended.len() <= ENDED_MAX {
+            return Vec::new();
+        }
+
         ended.sort_unstable_by_key(|tally| (tally.run.origin, tally.run.actor));
-        if ended.len() > ENDED_MAX { ended } else { Vec::new() }
+        ended
     }
 
+    /// Whether all replicas have this tally, and know that its instance will not add to it again.
+    fn is_final(&self, tally: &Tally<'_>, counter: &Counter<'_>) -> bool {
+        if !self.author.is_stable(&tally.entry) {
+            return false;
+        }
+        if self.author.gone.contains(&tally.run.actor) {
+            return true;
+        }
+
+        let mut later_runs = counter.tallies.iter().map(|other| other.run).filter(|run| run.follows(tally.run));
+        later_runs.any(|run| self.author.stable.contains(Dot { actor: run.actor, counter: run.origin }))
+    }
+
+    /// Folds the tallies that are due into a carry on the oldest of them.
     pub(super) fn fold(&mut self, counter: &Counter<'a>) {
         let ended = self.due_for_fold(counter);
         let Some((oldest, others)) = ended.split_first() else { return };
-        let carries = || ended.iter().filter_map(|tally| counter.carry_of(tally.run));
-        let carried = counter.carry_of(oldest.run).map_or(0, |carry| i128::from(carry.total));
-        let total = i64::try_from(others.iter().fold(carried, |total, tally| total + counter.left_of(tally)));
+
+        // What is left of a tally depends on what was taken, so all replicas must agree on that too.
         let is_agreed = counter.taken.iter().all(|taken| self.author.is_stable(&taken.entry));
-        let Some(total) = total.ok().filter(|_| is_agreed) else { return };
+        if !is_agreed {
+            return;
+        }
+
+        let already_carried = counter.carry_of(oldest.run).map_or(0, |carry| i128::from(carry.total));
+        let left_of_others: i128 = others.iter().map(|tally| counter.left_of(tally)).sum();
+        let Ok(total) = i64::try_from(already_carried + left_of_others) else { return };
         reached("folded tallies");
-        let runs = carries().fold(others.len() as u64, |runs, carry| runs.saturating_add(carry.runs));
-        let upto = others.iter().map(|tally| tally.entry.dot.counter).chain(carries().map(|carry| carry.upto)).max();
-        others
-            .iter()
-            .map(|tally| tally.entry)
-            .chain(carries().map(|carry| carry.entry))
-            .for_each(|it| self.discard(&it));
+
+        // The new carry replaces the other tallies, and the carries of earlier folds.
+        let mut runs = others.len() as u64;
+        let mut upto = 0;
+        for tally in others {
+            upto = tally.entry.dot.counter.max(upto);
+            self.discard(&tally.entry);
+        }
+        for carry in ended.iter().filter_map(|tally| counter.carry_of(tally.run)) {
+            runs = runs.saturating_add(carry.runs);
+            upto = carry.upto.max(upto);
+            self.discard(&carry.entry);
+        }
+
         let Run { actor, origin } = oldest.run;
-        self.add_numbers(oldest.entry.path, Kind::Carry, [actor.0, origin, runs, upto.unwrap_or(0), zigzag(total)]);
+        self.add_numbers(oldest.entry.path, Kind::Carry, [actor.0, origin, runs, upto, zigzag(total)]);
     }
 }

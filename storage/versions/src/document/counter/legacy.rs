@@ -1,7 +1,14 @@
-//! Receipts among the entries of a document. They are written only before cluster version 8, and count until they are forgotten.
+//! Receipts that are stored among the entries of a document, as they are before cluster version 8.
 //!
-//! An increment with an `Idempotency-Key` leaves one. If two instances have carried out the same request, one of the receipts is
-//! void, and its amount does not count. Release 0.2 also left one where an instance took over the tally of another.
+//! From that version on, receipts are kept in the row instead, but the old ones count until they are forgotten.
+//!
+//! An increment with an `Idempotency-Key` leaves a receipt at the path of its counter, so that a retry is recognised.
+//! Each storage instance adds its increments to a tally of its own, and the increments in one tally are a *run*. If two
+//! instances have carried out the same request, one of the two receipts is *void*, and its amount is subtracted from
+//! its tally.
+//!
+//! Release 0.2 also left a receipt for a *takeover*, in which an instance moved the total of another instance's tally
+//! into its own. The id of such a receipt is the id of the run that was taken over.
 
 use rondo_simulation::mutant;
 
@@ -16,11 +23,16 @@ use crate::wire::from_zigzag;
 const RECEIPT_US: u64 = 300_000_000;
 /// The most receipts of one instance at one path. Beyond it, the oldest go early.
 pub(super) const RECEIPTS_MAX: usize = 256;
-/// The same while they are recent, or while a replica misses writes, so that it may have carried out the same requests.
+/// The higher limit that applies while receipts are recent, or while a replica misses writes and so may have carried
+/// out the same requests.
 const RECEIPTS_NEEDED_MAX: usize = 4_096;
-/// A client repeats a request within this time in µs, after two attempts that got no answer.
+/// A client retries a request within this time in µs, after two attempts that got no response.
 const RECENT_US: u64 = 15_000_000;
+/// How many receipts one increment removes early. That is only one more than it adds, because after a network partition
+/// the receipts of both sides must have time to meet.
+const SHED_AT_ONCE_MAX: usize = 2;
 
+/// A decoded entry of [`Kind::Receipt`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Receipt<'a> {
     entry: Entry<'a>,
@@ -28,35 +40,46 @@ pub(super) struct Receipt<'a> {
     amount: i64,
     /// The run in whose tally the amount still is.
     counted_in: Option<Run>,
-    /// Whether the request counts elsewhere, or was removed.
+    /// Whether the amount must not count, because the request counts elsewhere or was removed.
     is_void: bool,
-    /// Whether a receipt with this id is void. All of them stay until the amount of that one is taken.
+    /// Whether any receipt with this id is void. All receipts with the id stay until the void amount is taken.
     is_disputed: bool,
 }
 
 impl<'a> Counter<'a> {
+    /// Decodes the receipts of this counter, and decides which of them are void.
     pub(super) fn read_receipts(&mut self, entries: impl Iterator<Item = Entry<'a>>) {
-        let mut receipts: Vec<_> = entries.map(|entry| self.receipt(entry)).collect();
+        // Among the receipts of one request, those that were removed from the counter come first, and then the oldest.
+        let mut receipts: Vec<_> = entries.map(|entry| self.decode_receipt(entry)).collect();
         receipts.sort_unstable_by_key(|receipt| (receipt.id, receipt.counted_in.is_some(), receipt.entry.rank()));
-        let removed: Vec<u64> = self.taken.iter().map(|taken| taken.run.id()).collect();
-        for same in receipts.chunk_by_mut(|one, other| one.id == other.id) {
-            let valid = usize::from(!removed.contains(&same[0].id));
-            same[valid..].iter_mut().for_each(|receipt| receipt.is_void = receipt.counted_in.is_some());
-            let is_disputed = same.iter().any(|receipt| receipt.is_void);
-            same.iter_mut().for_each(|receipt| receipt.is_disputed = is_disputed);
+
+        let removed_runs: Vec<u64> = self.taken.iter().map(|taken| taken.run.id()).collect();
+        for attempts in receipts.chunk_by_mut(|one, other| one.id == other.id) {
+            // The first attempt is the valid one. But no takeover is valid if a write has removed the run that it took.
+            let valid_count = if removed_runs.contains(&attempts[0].id) { 0 } else { 1 };
+            for receipt in &mut attempts[valid_count..] {
+                receipt.is_void = receipt.counted_in.is_some();
+            }
+
+            let is_disputed = attempts.iter().any(|receipt| receipt.is_void);
+            for receipt in attempts {
+                receipt.is_disputed = is_disputed;
+            }
         }
         self.receipts = receipts;
     }
 
-    fn receipt(&self, entry: Entry<'a>) -> Receipt<'a> {
-        let ([id, amount], counter) = (entry.numbers(), entry.dot.counter);
-        let has_it = |tally: &&Tally<'_>| {
-            let is_in_run =
-                tally.run.actor == entry.dot.actor && (tally.run.origin..=tally.entry.dot.counter).contains(&counter);
-            let is_taken = || counter <= self.taken_of(tally.run).0;
-            is_in_run && !is_taken()
+    fn decode_receipt(&self, entry: Entry<'a>) -> Receipt<'a> {
+        let [id, amount] = entry.numbers();
+        let dot = entry.dot;
+
+        let includes_amount = |tally: &&Tally<'_>| {
+            let counters = tally.run.origin..=tally.entry.dot.counter;
+            let is_in_run = tally.run.actor == dot.actor && counters.contains(&dot.counter);
+            is_in_run && dot.counter > self.taken_of(tally.run).upto
         };
-        let counted_in = self.tallies.iter().find(has_it).map(|tally| tally.run);
+        let counted_in = self.tallies.iter().find(includes_amount).map(|tally| tally.run);
+
         Receipt { entry, id, amount: from_zigzag(amount), counted_in, is_void: false, is_disputed: false }
     }
 
@@ -66,10 +89,11 @@ impl<'a> Counter<'a> {
 
     /// The amounts of the void receipts in a run.
     pub(super) fn void_receipts(&self, run: Run) -> impl Iterator<Item = i64> {
-        self.receipts.iter().filter(move |it| it.is_void && it.counted_in == Some(run)).map(|receipt| receipt.amount)
+        let void = self.receipts.iter().filter(move |receipt| receipt.is_void && receipt.counted_in == Some(run));
+        void.map(|receipt| receipt.amount)
     }
 
-    /// Whether an instance has taken over this run in vain.
+    /// Whether an instance has taken over this run, and that takeover is void.
     pub(super) fn has_void_takeover(&self, run: Run) -> bool {
         self.receipts.iter().any(|receipt| receipt.is_void && receipt.id == run.id())
     }
@@ -77,52 +101,82 @@ impl<'a> Counter<'a> {
 
 impl Author<'_> {
     fn may_forget(&self, receipt: &Receipt<'_>) -> bool {
+        if mutant("forgets receipts at once") {
+            return true;
+        }
         let is_old = receipt.entry.dot.counter.saturating_add(RECEIPT_US) < self.now_us;
-        is_old && self.is_stable(&receipt.entry) || mutant("forgets receipts at once")
+        is_old && self.is_stable(&receipt.entry)
+    }
+
+    /// How many receipts the author keeps at one path before this receipt has to go early.
+    fn receipts_max(&self, receipt: &Receipt<'_>) -> usize {
+        let is_recent = receipt.entry.dot.counter.saturating_add(RECENT_US) >= self.now_us;
+        if self.is_apart || is_recent { RECEIPTS_NEEDED_MAX } else { RECEIPTS_MAX }
     }
 }
 
 impl<'a> Draft<'a> {
-    /// Whether the increment with this id was carried out before.
+    /// Whether the increment with this id was carried out before. It is an error if its `Idempotency-Key` was only used
+    /// for a different increment.
     pub(in crate::document) fn has_receipt(&self, id: u64) -> Result<bool, DocumentError> {
-        let ids = self.held.iter().filter(|entry| entry.kind == Kind::Receipt).map(|entry| entry.numbers::<1>()[0]);
-        match ids.filter(|other| Metadata::is_same_request(id, *other)).min_by_key(|other| *other != id) {
-            Some(other) if other != id => Err(DocumentError::KeyReused),
-            found => Ok(found.is_some()),
+        let mut is_key_used = false;
+        for entry in self.held.iter().filter(|entry| entry.kind == Kind::Receipt) {
+            let [stored_id] = entry.numbers();
+            if !Metadata::is_same_request(id, stored_id) {
+                continue;
+            }
+            if stored_id == id {
+                return Ok(true);
+            }
+            is_key_used = true;
         }
+
+        if is_key_used { Err(DocumentError::KeyReused) } else { Ok(false) }
     }
 
-    /// Removes the author's void receipts once they are old, and its oldest ones if it has too many. The amounts of void ones
-    /// count as taken from then on.
+    /// Removes the author's void receipts once they are old, and its oldest receipts if it has too many. An increment
+    /// calls this with the `run` that it continues, if any.
     pub(super) fn shed_receipts(&mut self, path: &[u8], counter: &Counter<'a>, run: Option<Run>) {
         let author = self.author;
-        let mut own: Vec<_> = counter.receipts.iter().filter(|it| it.entry.dot.actor == author.dot.actor).collect();
-        // One more than an increment adds: after a partition, the receipts of both sides must have time to meet.
-        let count = own.len() + 1;
-        let beyond = |most: usize| count.saturating_sub(most).min(2);
-        let excess = |it: &Receipt<'_>| {
-            let is_recent = it.entry.dot.counter.saturating_add(RECENT_US) >= author.now_us;
-            beyond(if author.is_apart || is_recent { RECEIPTS_NEEDED_MAX } else { RECEIPTS_MAX })
-        };
-        own.retain(|it| !it.is_disputed || it.is_void && it.counted_in == run);
+        let is_own = |receipt: &&Receipt<'_>| receipt.entry.dot.actor == author.dot.actor;
+        let mut candidates: Vec<_> = counter.receipts.iter().filter(is_own).collect();
+        let count_with_new = candidates.len() + 1;
+
+        // A disputed receipt can only go if it is the void one, and its amount can be taken from the author's run.
+        candidates.retain(|receipt| !receipt.is_disputed || (receipt.is_void && receipt.counted_in == run));
         // The receipt of a takeover stands for a whole tally, so it never goes early.
-        own.retain(|it| Metadata::is_chosen_by_client(it.id) || author.may_forget(it));
-        own.sort_unstable_by_key(|receipt| receipt.entry.dot);
-        let is_due = |(place, it): &(usize, &Receipt<'_>)| *place < excess(it) || it.is_void && author.may_forget(it);
-        let mut void = 0_i64;
-        for (_, receipt) in own.into_iter().enumerate().filter(is_due) {
-            void = void.wrapping_add(if receipt.is_void { receipt.amount } else { 0 });
+        candidates.retain(|receipt| Metadata::is_chosen_by_client(receipt.id) || author.may_forget(receipt));
+        candidates.sort_unstable_by_key(|receipt| receipt.entry.dot);
+
+        let mut void_amount = 0_i64;
+        for (index, receipt) in candidates.into_iter().enumerate() {
+            let excess = count_with_new.saturating_sub(author.receipts_max(receipt)).min(SHED_AT_ONCE_MAX);
+            let is_due = index < excess || (receipt.is_void && author.may_forget(receipt));
+            if !is_due {
+                continue;
+            }
+
+            if receipt.is_void {
+                void_amount = void_amount.wrapping_add(receipt.amount);
+            }
             self.discard(&receipt.entry);
         }
-        if let Some(run) = run.filter(|_| void != 0) {
-            let (upto, total) = counter.taken_of(run);
-            self.note_taken(path, counter, run, upto, total.wrapping_add(void));
+
+        // The amounts of the void receipts must still be subtracted, so they count as taken from now on.
+        if let Some(run) = run
+            && void_amount != 0
+        {
+            let taken = counter.taken_of(run);
+            self.note_taken(path, counter, run, taken.upto, taken.total.wrapping_add(void_amount));
         }
     }
 
+    /// Removes the undisputed receipts that are old, and that every replica has seen.
     pub(super) fn forget_receipts(&mut self, counter: &Counter<'a>) {
-        let author = self.author;
-        let forgotten = counter.receipts.iter().filter(|receipt| !receipt.is_disputed && author.may_forget(receipt));
-        forgotten.for_each(|receipt| self.discard(&receipt.entry));
+        for receipt in &counter.receipts {
+            if !receipt.is_disputed && self.author.may_forget(receipt) {
+                self.discard(&receipt.entry);
+            }
+        }
     }
 }

@@ -1,7 +1,14 @@
 //! Counts an increment once although several replicas have carried it out.
 //!
-//! The row's receipts show such duplicates. All attempts but the last are **void**, and the last one too if a write has removed any
-//! of them. Readers derive that from the receipts. The next write stores it as entries, before it forgets any receipt.
+//! 1. Ann adds 1 at n1, which adds it to its tally. The response is lost.
+//! 2. She retries at n2, which has not heard of her request, and adds it to its own tally.
+//! 3. After the merge, both tallies include the increment, and the row has two receipts for the same request.
+//!
+//! All attempts but the last are then **void**: their amounts are subtracted from their tallies. If a write has removed
+//! any of the attempts from the counter, the last one is void too.
+//!
+//! Readers derive the void increments from the receipts. The next write stores them as entries, before it forgets any
+//! receipt.
 
 use rondo_simulation::mutant;
 
@@ -12,59 +19,81 @@ use crate::document::head::fields_dot;
 use crate::wire::{from_zigzag, zigzag};
 use crate::{ActorId, Dot, Receipt, Receipts};
 
-/// One increment in a run.
+/// One increment in a run, which is the series of increments that make one tally.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Increment {
+    /// The counter of the increment's dot.
     pub(super) counter: u64,
     pub(super) run: Run,
     pub(super) amount: i64,
 }
 
 impl Increment {
+    /// Decodes an entry of [`Kind::Void`].
     pub(super) fn of_void(entry: Entry<'_>) -> Self {
         let [actor, origin, counter, amount] = entry.numbers();
         Self { counter, run: Run { actor: ActorId(actor), origin }, amount: from_zigzag(amount) }
     }
 
+    /// The increment that a receipt records. `None` for any other kind of write.
     fn of_receipt(receipt: &Receipt) -> Option<Self> {
+        let amount = receipt.amount?;
         let Dot { actor, counter } = fields_dot(receipt.dot);
-        let run = Run { actor, origin: counter.saturating_sub(Trace::of(receipt).extent) };
-        Some(Self { counter, run, amount: receipt.amount? })
+        let origin = counter.saturating_sub(Trace::of(receipt).extent);
+        Some(Self { counter, run: Run { actor, origin }, amount })
     }
 }
 
 /// The entries of [`Kind::Void`] that follow from the receipts and are not stored yet. They get this dot.
 pub(in crate::document) fn voids(entries: &[Entry<'_>], receipts: &Receipts, dot: Dot) -> Entries {
     let mut voids = Entries::default();
+    if mutant("counts duplicates twice") {
+        return voids;
+    }
+
     let has_duplicates = receipts.duplicates().any(|attempts| attempts[0].amount.is_some());
-    let matters = |entry: &Entry<'_>| entry.kind == Kind::Receipt || has_duplicates && entry.kind == Kind::Tally;
-    for here in entries.chunk_by(|one, other| one.path == other.path).filter(|here| here.iter().any(matters)) {
-        let counter = Counter::of(here);
-        let of_duplicates = receipts.duplicates().flat_map(|attempts| {
-            let all = attempts.iter().filter_map(Increment::of_receipt);
-            let valid = all.clone().max().filter(|_| !attempts.iter().any(|attempt| counter.has_removed(attempt)));
-            all.filter(move |increment| Some(*increment) != valid)
-        });
-        // Another replica has carried these out before it knew that the upgrade was finished.
-        let of_upgrade = receipts.iter().filter(|it| counter.has_receipt(it.id)).filter_map(Increment::of_receipt);
-        let is_new =
-            |it: &Increment| counter.has(it) && !counter.voids.contains(it) && !mutant("counts duplicates twice");
-        for Increment { counter, run, amount } in of_duplicates.chain(of_upgrade).filter(is_new) {
-            let data = varints([run.actor.0, run.origin, counter, zigzag(amount)]);
-            voids.push(Entry { path: here[0].path, kind: Kind::Void, dot, data: &data });
+    let may_have_voids =
+        |entry: &Entry<'_>| entry.kind == Kind::Receipt || (has_duplicates && entry.kind == Kind::Tally);
+
+    for at_path in entries.chunk_by(|one, other| one.path == other.path) {
+        if !at_path.iter().any(may_have_voids) {
+            continue;
+        }
+
+        let counter = Counter::of(at_path);
+        let duplicated = receipts.duplicates().flat_map(|attempts| counter.void_attempts(attempts));
+
+        // These requests also have a receipt among the entries. Another replica has carried them out too, before it
+        // knew that the upgrade to cluster version 8 was finished.
+        let across_upgrade = receipts.iter().filter(|receipt| counter.has_receipt(receipt.id));
+
+        for void in duplicated.chain(across_upgrade.filter_map(Increment::of_receipt)) {
+            if counter.has(&void) && !counter.voids.contains(&void) {
+                let data = varints([void.run.actor.0, void.run.origin, void.counter, zigzag(void.amount)]);
+                voids.push(Entry { path: at_path[0].path, kind: Kind::Void, dot, data: &data });
+            }
         }
     }
     voids
 }
 
 impl Counter<'_> {
-    /// Whether the increment is in what is left of a tally.
+    /// Of the attempts of one request, the increments that must not count.
+    fn void_attempts<'r>(&self, attempts: &'r [Receipt]) -> impl Iterator<Item = Increment> + use<'r> {
+        let increments = attempts.iter().filter_map(Increment::of_receipt);
+        let is_removed = attempts.iter().any(|attempt| self.has_removed(attempt));
+        let valid = if is_removed { None } else { increments.clone().max() };
+        increments.filter(move |increment| Some(*increment) != valid)
+    }
+
+    /// Whether the increment is in a tally here, and no write has taken it.
     pub(super) fn has(&self, increment: &Increment) -> bool {
-        self.has_run(increment.run) && increment.counter > self.taken_of(increment.run).0
+        self.has_run(increment.run) && increment.counter > self.taken_of(increment.run).upto
     }
 
     /// Whether a write has removed the increment of this attempt.
     pub(in crate::document) fn has_removed(&self, attempt: &Receipt) -> bool {
-        Increment::of_receipt(attempt).is_some_and(|it| !self.has(&it) && !self.may_carry(it.counter))
+        let Some(increment) = Increment::of_receipt(attempt) else { return false };
+        !self.has(&increment) && !self.may_carry(increment.counter)
     }
 }

@@ -1,173 +1,252 @@
-//! What a write does to the [lives](crate::document::life) of its key.
+//! The part of a write that deals with the TTL: it drops expired entries, and adds the write's head.
+//!
+//! A key can expire and be written again. The writes from one creation to the next expiry are a
+//! [life](crate::document::life). A node cannot always be sure that a life has ended, because a replica that it cannot
+//! reach may have renewed the TTL in time. So it keeps the entries of such a life, hidden from readers.
+//!
+//! Every write leaves a [head](crate::document::head). That entry says when the life began and when it expires (its
+//! *span*), and which writes belong to the life (its *lineage*). A write that sets the TTL also leaves a *TTL mark*.
+//! Later heads repeat that TTL, which stays in force only as long as the mark exists.
 
 use rondo_simulation::mutant;
 
 use super::Draft;
 use crate::document::entries::{self, Entry, Kind};
 use crate::document::head::{Head, Lineage, Span};
-use crate::document::life::Ended;
+use crate::document::life::EndedLife;
 use crate::document::{Action, merge, path};
 use crate::{CausalContext, Dot};
 
-/// How many ended lives a node keeps that cannot read a quorum. They are the oldest: only those can be known elsewhere.
-const ENDED_APART_MAX: usize = 16;
-/// How many it keeps otherwise, in case that an absent replica has renewed them. They are the latest.
+/// How many ended lives a node keeps if it cannot read a quorum. It keeps the oldest ones, because only those can be
+/// known to other replicas.
+const ENDED_WITHOUT_QUORUM_MAX: usize = 16;
+/// How many ended lives a node keeps otherwise, in case an absent replica has renewed them. It keeps the latest ones.
 const ENDED_MAX: usize = 2;
 
 impl<'a> Draft<'a> {
-    /// Removes the heads that the write replaces, and the lives whose end is certain.
-    pub(super) fn clear_past(&mut self) {
+    /// Removes the heads that the write replaces, and the entries of the lives that have certainly ended.
+    pub(super) fn remove_obsolete_entries(&mut self) {
         let uncertain = self.uncertain_lives();
-        for (place, entry) in self.held.iter().enumerate() {
+        for (index, entry) in self.held.iter().enumerate() {
             if !self.is_still_needed(entry, &uncertain) {
-                self.remove(place);
+                self.remove(index);
             }
         }
     }
 
-    /// Whether an entry outlasts the clearing of the past. `uncertain`: the ended lives that stay.
-    fn is_still_needed(&self, entry: &Entry<'_>, uncertain: &[&Ended]) -> bool {
-        let (life, kept_heads) = (self.life, || uncertain.iter().flat_map(|ended| &ended.heads));
-        match entry.kind {
-            // The new head stands for those of the present life. Only its own heads say which writes an ended life has.
-            Kind::Head | Kind::Deletion => kept_heads().any(|head| head.dot == entry.dot),
-            // A head without its mark is an orphan, and loses its TTL.
-            Kind::TtlMark => kept_heads()
-                .map(|head| head.span.ttl_mark)
-                .chain([life.span.ttl_mark])
-                .any(|it| it == entry.dot.counter),
-            // Ann's delete has left the metadata of a concurrent write, but no field. The next document must not show it (D4).
-            Kind::Meta | Kind::FieldRemoved if life.has(entry) => self.is_alive,
-            _ if life.has(entry) => true,
-            // The other marks, and the notes of counters, go by rules of their own.
-            kind if !entry.is_replaceable() && kind != Kind::FieldRemoved => true,
-            // It belongs to an ended life. If an absent replica has renewed that, readers must get the field back (D4).
-            _ if life.all_heads().any(|head| head.claims(entry.dot)) => kept_heads().any(|head| head.claims(entry.dot)),
-            _ => self.may_get_a_head(entry),
+    /// Whether a stored entry must stay, given that the `uncertain` lives stay.
+    fn is_still_needed(&self, entry: &Entry<'_>, uncertain: &[&EndedLife]) -> bool {
+        let life = self.life;
+        let kept_heads = || uncertain.iter().flat_map(|ended| &ended.heads);
+
+        // The new head replaces the heads of the present life. An ended life keeps its heads, because only they say
+        // which writes belong to it.
+        if entry.kind.is_head() {
+            return kept_heads().any(|head| head.dot == entry.dot);
         }
+
+        // A head whose TTL mark is gone would lose its TTL.
+        if entry.kind == Kind::TtlMark {
+            let counter = entry.dot.counter;
+            return counter == life.span.ttl_mark || kept_heads().any(|head| head.span.ttl_mark == counter);
+        }
+
+        if life.has(entry) {
+            // A delete can leave the metadata of a concurrent write behind, without any field. The next document must
+            // not inherit it (D4).
+            let describes_document = matches!(entry.kind, Kind::Meta | Kind::FieldRemoved);
+            return self.is_alive || !describes_document;
+        }
+
+        // The other marks, and the bookkeeping of counters, are removed by rules of their own.
+        if !entry.is_replaceable() && entry.kind != Kind::FieldRemoved {
+            return true;
+        }
+
+        // The entry belongs to an ended life. If an absent replica has renewed that life, readers must get it back
+        // (D4).
+        if life.all_heads().any(|head| head.claims(entry.dot)) {
+            return kept_heads().any(|head| head.claims(entry.dot));
+        }
+
+        self.may_get_a_head(entry)
     }
 
-    /// Whether the head of an entry that no head here claims may still arrive. If the entry went now, its removal would spread, and
-    /// the life of that head would lack a field that no client has removed.
+    /// For an entry that no head here claims, whether such a head may still arrive. If the entry went now, its removal
+    /// would spread, and the life of that head would lack a field that no client has removed.
     fn may_get_a_head(&self, entry: &Entry<'_>) -> bool {
         let all_heads_name_their_writes = self.footing.is_exact && self.life.since.is_none();
         all_heads_name_their_writes && !self.author.is_stable(entry)
     }
 
-    /// The ended lives that another replica may have renewed.
-    fn uncertain_lives(&self) -> Vec<&'a Ended> {
-        let may_keep = self.footing.is_exact && !mutant("trusts its own expiry");
-        let lives = self.life.ended.iter().filter(|ended| may_keep && ended.expired_us > self.footing.agreed_us);
+    /// The ended lives that stay, because another replica may have renewed them.
+    fn uncertain_lives(&self) -> Vec<&'a EndedLife> {
+        if !self.footing.is_exact {
+            return Vec::new();
+        }
+        if mutant("trusts its own expiry") {
+            return Vec::new();
+        }
+
+        let uncertain = self.life.ended.iter().filter(|ended| ended.expired_us > self.footing.agreed_us);
         if self.footing.has_quorum {
-            lives.rev().take(ENDED_MAX).collect()
+            uncertain.rev().take(ENDED_MAX).collect()
         } else {
-            lives.take(ENDED_APART_MAX).collect()
+            uncertain.take(ENDED_WITHOUT_QUORUM_MAX).collect()
         }
     }
 
-    /// Whether an expired value stays although the write gives its field another one.
+    /// Whether the entry is an expired value that stays, although the write gives its field a new value.
     ///
-    /// An absent replica has renewed `{"count":1,"price":3}`. Here it has expired, and Ann patches `price` and then deletes her new
-    /// document. If her patch had removed the old `price`, readers would get `{"count":1}` once the renewal arrives (D5).
-    pub(super) fn leaves_to_its_life(&self, entry: &Entry<'_>) -> bool {
+    /// 1. An absent replica renews `{"count":1,"price":3}`. Here the document expires.
+    /// 2. Ann patches `price`, which creates a new document, and then deletes that document.
+    /// 3. If her patch had removed the old `price`, readers would get `{"count":1}` once the renewal arrives (D5).
+    pub(super) fn keeps_expired_value(&self, entry: &Entry<'_>) -> bool {
         let fields = match &self.edit.action {
             Action::Patch(fields) => fields,
             Action::Replace(fields) if self.author.seen.is_some() => fields,
             _ => return false,
         };
+
         let may_miss_renewal = self.footing.is_exact && !self.footing.has_quorum;
         if !may_miss_renewal || self.life.has(entry) {
             return false;
         }
+
         entry.kind.is_value() && fields.0.kind_at(entry.path).is_some_and(Kind::is_value)
     }
 
-    /// The expired objects of which the write would leave only what an unseen PUT has changed. An absent replica may have renewed
-    /// them, so they must stay whole like any other (D5).
+    /// The expired objects that the write would tear: it would remove all of their members except those that a PUT has
+    /// changed which the client has not seen. An absent replica may have renewed these objects, so they must stay whole
+    /// like any other (D5).
     pub(super) fn torn_in_expired_lives(&self) -> Vec<&'a [u8]> {
-        let is_expired = |entry: &Entry<'_>| !self.life.has(entry) && self.keeps(entry);
-        let partial = merge::entries_of_partial_puts(self.held, |mark| !self.life.has(mark) && !self.has_seen(mark));
-        let mut objects = path::enclosing(partial.into_iter().filter(is_expired).map(|entry| entry.path));
-        let is_lost = |entry: &Entry<'_>| is_expired(entry) && self.has_seen(entry);
-        objects.retain(|path| self.edit.action.removes_object(path) && entries::has_field(self.held, path, is_lost));
+        let is_kept_expired = |entry: &Entry<'_>| !self.life.has(entry) && self.keeps(entry);
+        let would_be_removed = |entry: &Entry<'_>| is_kept_expired(entry) && self.has_seen(entry);
+
+        let unseen = merge::entries_of_partial_puts(self.held, |mark| !self.life.has(mark) && !self.has_seen(mark));
+        let mut objects = path::enclosing(unseen.into_iter().filter(is_kept_expired).map(|entry| entry.path));
+
+        objects.retain(|object| {
+            self.edit.action.removes_object(object) && entries::has_field(self.held, object, would_be_removed)
+        });
         objects
     }
 
-    /// Adds the head of the write. `context` is that of the object before it.
+    /// Adds the head of the write. `context` is the object's context before the write.
     pub(super) fn add_head(&mut self, context: &CausalContext) {
-        let (author, is_exact) = (self.author, self.footing.is_exact);
-        let is_deletion =
-            !self.staying().any(|it| self.life.shows(&it)) && !self.added.iter().any(|it| it.kind.is_field());
+        let author = self.author;
+        let is_exact = self.footing.is_exact;
+
+        let keeps_field = self.staying().any(|entry| self.life.shows(&entry));
+        let is_deletion = !keeps_field && !self.added.iter().any(|entry| entry.kind.is_field());
         let mut span = if is_deletion { self.span_of_deletion() } else { self.span() };
-        let is_shortened = span.expires_us != 0 && !self.life.span.has_ended(span.expires_us);
-        self.update_endings(is_exact && is_shortened);
+
+        let shortens_ttl = span.expires_us != 0 && !self.life.span.has_ended(span.expires_us);
+        self.update_endings(is_exact && shortens_ttl);
+
+        // A span that only repeats the present TTL also repeats its mark.
         let sets_ttl = span.ttl_mark == 0;
         if sets_ttl && is_exact {
             self.discard_ttl_mark();
             if !is_deletion {
                 self.add(&[], Kind::TtlMark, &[]);
-                (span.ttl_mark, self.trace.has_ttl_mark) = (author.dot.counter, true);
+                span.ttl_mark = author.dot.counter;
+                self.trace.has_ttl_mark = true;
             }
         }
-        let lineage = is_exact.then(|| {
+
+        let mut lineage = None;
+        if is_exact {
             let continues_life = self.is_alive && !is_deletion;
-            self.lineage_after(if continues_life { self.life.writes_in(context) } else { CausalContext::default() })
-        });
-        let (dot, modified_us, write_id) = (author.head, author.now_us, author.metadata.write_id);
-        let data = Head { dot, is_deletion, modified_us, write_id, span, is_orphan: false, lineage }.data();
-        self.added.push(Entry {
-            path: &[],
-            kind: if is_deletion { Kind::Deletion } else { Kind::Head },
-            dot,
-            data: &data,
-        });
+            let earlier_writes = if continues_life { self.life.writes_in(context) } else { CausalContext::default() };
+            lineage = Some(self.lineage_after(earlier_writes));
+        }
+
+        let head = Head {
+            dot: author.head,
+            is_deletion,
+            modified_us: author.now_us,
+            write_id: author.metadata.write_id,
+            span,
+            is_orphan: false,
+            lineage,
+        };
+        let kind = if is_deletion { Kind::Deletion } else { Kind::Head };
+        self.added.push(Entry { path: &[], kind, dot: head.dot, data: &head.data() });
     }
 
-    /// Ends the present TTL. A concurrent patch repeats it in its head, and would otherwise keep it in force: a key that Ann has
-    /// deleted and Bob's patch has made anew would expire with the old document (D4).
+    /// Ends the present TTL, which the head of a concurrent patch would otherwise keep in force.
+    ///
+    /// 1. Ann deletes a document that has a TTL.
+    /// 2. Bob's concurrent patch creates the key again, and its head repeats the old TTL.
+    /// 3. If the mark were still there, Bob's document would expire at the time of the old one (D4).
     fn discard_ttl_mark(&mut self) {
-        let is_present = |it: &&Entry<'_>| it.kind == Kind::TtlMark && it.dot.counter == self.life.span.ttl_mark;
-        self.held.iter().find(is_present).into_iter().for_each(|mark| self.discard(mark));
+        let counter = self.life.span.ttl_mark;
+        let mark = self.held.iter().find(|entry| entry.kind == Kind::TtlMark && entry.dot.counter == counter);
+        if let Some(mark) = mark {
+            self.discard(mark);
+        }
     }
 
-    /// The lineage of the write, if its life has had these writes before.
+    /// The lineage of this write, given the earlier `writes` of its life.
     fn lineage_after(&self, mut writes: CausalContext) -> Lineage {
         let author = self.author;
-        let previous = writes.highest(author.dot.actor);
+        let mut previous = writes.highest(author.dot.actor);
+
+        // The new dots extend the instance's range in this life, but only over counters whose writes the row has.
         let after = if previous == 0 { author.dot.counter - 1 } else { previous.max(author.knows_after) };
         writes.insert_range(after, author.head);
-        // A client may know the previous write only by its duplicate. So the lineage names the last one without a duplicate.
-        let is_previous = |head: &&Head| head.dot == Dot { counter: previous, ..author.dot };
-        let with_duplicate =
-            self.life.heads.iter().find(|head| is_previous(head) && head.has_duplicate(&self.receipts));
-        let previous =
-            with_duplicate.and_then(|head| head.lineage.as_ref()).map_or(previous, |lineage| lineage.previous);
+
+        // A client may know the previous write only by its duplicate. So the lineage names the last write that has no
+        // duplicate.
+        let previous_dot = Dot { counter: previous, ..author.dot };
+        let duplicated =
+            self.life.heads.iter().find(|head| head.dot == previous_dot && head.has_duplicate(&self.receipts));
+        if let Some(head) = duplicated
+            && let Some(lineage) = &head.lineage
+        {
+            previous = lineage.previous;
+        }
+
         Lineage { writes, previous, own_expires_us: author.expires_us, agreed_us: self.footing.agreed_us }
     }
 
     /// The span for the head of a write that leaves a field.
     fn span(&self) -> Span {
-        let (author, mut span) = (self.author, self.life.span);
-        if !self.is_alive {
-            let (born_us, set_at) = (author.now_us.max(self.life.earliest_us()), self.last_set_at());
-            span = Span { born_us, since: u64::MAX, set_at, expires_us: author.expires_us, ttl_mark: 0 };
-        }
-        // The clock of the creator may have been far ahead.
+        let author = self.author;
+        let mut span = if self.is_alive {
+            self.life.span
+        } else {
+            Span {
+                born_us: author.now_us.max(self.life.earliest_us()),
+                since: author.dot.counter,
+                set_at: self.last_set_at(),
+                expires_us: author.expires_us,
+                ttl_mark: 0,
+            }
+        };
+
+        // The clock of the node that created the document may have been far ahead.
         span.since = span.since.min(author.dot.counter);
         if self.edit.keeps_ttl {
             return span;
         }
-        let set_at = author.now_us.max(span.set_at.max(self.last_set_at()).saturating_add(1));
+
+        // The new TTL must count as later than every TTL that this node knows, whatever the clocks say.
+        let last_set_at = span.set_at.max(self.last_set_at());
+        let set_at = author.now_us.max(last_set_at.saturating_add(1));
         Span { set_at, expires_us: author.expires_us, ttl_mark: 0, ..span }
     }
 
-    /// A delete passes its time on to the next life, so that no TTL from before it counts there.
+    /// The span for the head of a write that leaves no field. It passes the time of the delete on to the next life, so
+    /// that no TTL from before the delete counts there.
     fn span_of_deletion(&self) -> Span {
-        let last = self.last_set_at();
-        let set_at = if self.is_alive { self.author.now_us.max(last.saturating_add(1)) } else { last };
+        let last_set_at = self.last_set_at();
+        let set_at = if self.is_alive { self.author.now_us.max(last_set_at.saturating_add(1)) } else { last_set_at };
         Span { born_us: self.life.earliest_us(), set_at, ..Span::default() }
     }
 
+    /// When a TTL was last set in any life of the key, in µs since 1970.
     fn last_set_at(&self) -> u64 {
         self.life.all_heads().map(|head| head.span.set_at).max().unwrap_or(0)
     }

@@ -1,43 +1,77 @@
-//! A PUT with a context. It writes the values that its client has changed (D3), and the whole of each changed object that was
-//! removed meanwhile (D5).
+//! Carries out a *save*: a PUT with a context.
+//!
+//! The client has read the document, changed some of it, and sends all of it back. Writing every value would undo what
+//! others have written in the meantime. So a save writes only the values that its client has changed (D3). It finds
+//! them by comparing the body with the *seen fields*: hashes, in the context token, of the values that the client read.
+//!
+//! There is one exception. If the client has changed a member of an object that another write has removed meanwhile,
+//! readers must not get that member alone. The save then *restores* the object: it writes the unchanged members too
+//! (D5).
+//!
+//! Where the context does not tell what the client has done, the save is refused. Before cluster version 8 it cannot
+//! be, so each call of `refuse_if_exact` is followed by the best guess.
 
 use rondo_simulation::{mutant, reached};
 
 use super::Draft;
+use crate::Dot;
 use crate::document::entries::{self, Entry, Kind};
-use crate::document::seen_fields::Verdict;
+use crate::document::seen_fields::ValueChange;
 use crate::document::shown::{self, Node};
 use crate::document::{DocumentError, Fields, merge, path, spelling};
+
+/// The leaves of a PUT's body, which are its values and empty objects, divided by whether they are written.
+struct DividedLeaves<'n> {
+    /// Each with the kind of entry that it becomes.
+    written: Vec<(&'n Node<'n>, Kind)>,
+    /// Sorted by path.
+    unchanged: Vec<&'n Node<'n>>,
+}
+
+/// What a PUT does to a stored entry.
+enum EntryFate {
+    Stays,
+    /// It stays, but is no longer reported as a conflict.
+    Overruled,
+    /// It goes, if the client has seen it.
+    Replaced,
+}
 
 impl<'a> Draft<'a> {
     pub(super) fn save(&mut self, fields: &Fields) -> Result<(), DocumentError> {
         let sent = fields.0.to_vec();
         let nodes = shown::nodes(&sent);
-        let (mut written, mut unchanged) = self.changes(&Vec::from_iter(shown::leaves(&nodes)))?;
+        let DividedLeaves { mut written, mut unchanged } =
+            self.divide_leaves(&Vec::from_iter(shown::leaves(&nodes)))?;
+
         let changed = Vec::from_iter(written.iter().map(|(leaf, _)| leaf.path));
         if self.would_tear(&changed, &unchanged) {
-            self.refuse()?;
+            self.refuse_if_exact()?;
         }
-        let removed = self.removed_objects(&changed, &unchanged)?;
-        // A document that has expired here may have been renewed elsewhere, and Bob may have patched it there. A value that Ann
-        // only sends back must not win against his.
-        let kind = if self.is_alive { Kind::Value } else { Kind::Doubtful };
-        written.extend(unchanged.extract_if(.., |leaf| self.is_restored(leaf.path, &removed)).map(|leaf| (leaf, kind)));
-        // Ann has read 100 increments that only a cut-off replica holds, and the PUT would store her 100 as a plain number. Once they
-        // arrive, readers would get 200.
-        let writes_number = written.iter().any(|(leaf, _)| leaf.value.as_deref().and_then(shown::whole).is_some());
-        if writes_number && self.lacks_runs() {
-            self.refuse()?;
+
+        // A document that has expired here may have been renewed elsewhere, and Bob may have patched it there. A value
+        // that Ann only sends back must not win against his.
+        let restored_kind = if self.is_alive { Kind::Value } else { Kind::Doubtful };
+        let removed = self.objects_to_restore(&changed, &unchanged)?;
+        for leaf in unchanged.extract_if(.., |leaf| self.is_restored(leaf.path, &removed)) {
+            written.push((leaf, restored_kind));
         }
+
+        // A number cannot replace increments that have not arrived here:
+        // 1. Ann reads 100 increments from a replica that is then cut off.
+        // 2. Her PUT stores the 100 here as a plain number.
+        // 3. Once the increments arrive, readers would get 200.
+        let is_number = |leaf: &Node<'_>| leaf.value.as_deref().and_then(shown::parse_integer).is_some();
+        let writes_number = written.iter().any(|(leaf, _)| is_number(leaf));
+        if writes_number && self.may_lack_seen_increments() {
+            self.refuse_if_exact()?;
+        }
+
         debug_assert_eq!(written.len() + unchanged.len(), shown::leaves(&nodes).count(), "no value is left out");
         debug_assert!(unchanged.is_sorted_by_key(|leaf| leaf.path), "the unchanged values are searched by path");
         self.replace_all_but(&sent, &unchanged)?;
-        for (leaf, kind) in &written {
-            leaf.value.iter().for_each(|value| self.add(leaf.path, *kind, value));
-        }
-        let mut objects = path::enclosing(written.iter().map(|(leaf, _)| leaf.path));
-        objects.extend(written.iter().filter(|(leaf, _)| leaf.value.is_none()).map(|(leaf, _)| leaf.path));
-        objects.into_iter().for_each(|path| self.ensure_object(path));
+        self.add_leaves(&written);
+
         let is_partial = !unchanged.is_empty() && !written.is_empty();
         if self.footing.is_exact && is_partial {
             self.add(&[], Kind::PartialPut, &[]);
@@ -46,56 +80,93 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
-    /// Divides the values into those to be written, each with its kind, and the unchanged ones.
-    fn changes<'n>(&self, sent: &[&'n Node<'n>]) -> Result<Changes<'n>, DocumentError> {
-        let is_intact = |entry: &Entry<'_>| self.is_intact(entry);
-        let verdicts = self.seen_fields.compare(sent, &shown::nodes_where(self.held, is_intact));
-        // With nothing to compare it with, a value in doubt counts as changed. The client of a 404 has such a context.
-        let knows_nothing = || self.seen_fields.is_empty() && !self.has_seen_any(&[]);
-        let starts_anew = !self.is_alive || knows_nothing();
-        let may_be_removed = self.shown_at(&[]).any(|entry| entry.kind == Kind::FieldRemoved && !self.has_seen(&entry));
-        assert_eq!(verdicts.len(), sent.len(), "a value without a verdict would be lost");
-        let (mut written, mut unchanged) = (Vec::new(), Vec::new());
-        for (&leaf, verdict) in sent.iter().zip(verdicts) {
-            let kind = match verdict {
-                Verdict::Unchanged if !mutant("writes unchanged fields") => None,
-                Verdict::Unknown if !starts_anew => self.evaluate(leaf, may_be_removed)?,
-                _ => Some(Kind::Value),
+    /// Adds the entries for these leaves, and for the objects around them.
+    fn add_leaves(&mut self, written: &[(&Node<'_>, Kind)]) {
+        let mut objects = path::enclosing(written.iter().map(|(leaf, _)| leaf.path));
+        for (leaf, kind) in written {
+            match &leaf.value {
+                Some(value) => self.add(leaf.path, *kind, value),
+                None => objects.push(leaf.path),
+            }
+        }
+
+        for object in objects {
+            self.ensure_object(object);
+        }
+    }
+
+    /// Decides for each leaf of the body whether the client has changed it.
+    fn divide_leaves<'n>(&self, sent: &[&'n Node<'n>]) -> Result<DividedLeaves<'n>, DocumentError> {
+        let intact = shown::nodes_where(self.held, |entry| self.is_intact(entry));
+        let changes = self.seen_fields.compare(sent, &intact);
+        assert_eq!(changes.len(), sent.len(), "a value that is not compared would be lost");
+
+        // With nothing to compare it with, a value in doubt counts as changed. That is so if the document is dead, or
+        // if the client has seen nothing of it, as after a 404.
+        let starts_anew = !self.is_alive || (self.seen_fields.is_empty() && !self.has_seen_any(&[]));
+        let has_unseen_removal =
+            self.current_at(&[]).any(|entry| entry.kind == Kind::FieldRemoved && !self.has_seen(&entry));
+        let writes_unchanged = mutant("writes unchanged fields");
+
+        let mut written = Vec::new();
+        let mut unchanged = Vec::new();
+        for (&leaf, change) in sent.iter().zip(changes) {
+            let kind = match change {
+                ValueChange::Changed => Some(Kind::Value),
+                ValueChange::Unchanged if writes_unchanged => Some(Kind::Value),
+                ValueChange::Unchanged => None,
+                ValueChange::Unknown if starts_anew => Some(Kind::Value),
+                ValueChange::Unknown => self.decide_without_hash(leaf, has_unseen_removal)?,
             };
+
             match kind {
                 Some(kind) => written.push((leaf, kind)),
                 None => unchanged.push(leaf),
             }
         }
-        Ok((written, unchanged))
+        Ok(DividedLeaves { written, unchanged })
     }
 
     /// Whether the entry is a field that the client has seen, and that no write has changed since.
     fn is_intact(&self, entry: &Entry<'_>) -> bool {
         // A value that has expired since the read still shows what the client has seen, if its own hash confirms that.
         let is_stored = if self.seen_fields.has_each_value() { entry.kind.is_field() } else { self.life.shows(entry) };
-        // Ann has read 5 + 10, and the tally has grown to 11. The plain 5 is still there, but it is not what she has read.
-        let has_grown = || self.shown_at(entry.path).any(|it| self.has_seen_part_of(&it));
-        is_stored && self.has_seen(entry) && !has_grown()
-    }
-
-    /// Decides on a value at a path of which the context does not tell what the client has seen. `None` leaves the field alone.
-    fn evaluate(&self, leaf: &Node<'_>, may_be_removed: bool) -> Result<Option<Kind>, DocumentError> {
-        match shown::node(entries::here(self.held, leaf.path), false, |entry| self.life.shows(entry)) {
-            // Changed or not, the document shows what the client sends.
-            Some(shown) if spelling::is_same(shown.value.as_deref(), leaf.value.as_deref()) => Ok(None),
-            // Bob has set `jam` to 2, and Ann sends 1. If she has left it alone, writing it undoes Bob's change. If she has set it,
-            // leaving it loses hers.
-            Some(_) => self.refuse().map(|()| (!self.is_counter(leaf.path)).then_some(Kind::Doubtful)),
-            // Bob has removed some field. If it was this one, writing it brings it back.
-            None if may_be_removed => self.refuse().map(|()| Some(Kind::Value)),
-            // No field has gone since the read, so the client has added this one.
-            None => Ok(Some(Kind::Value)),
+        if !is_stored || !self.has_seen(entry) {
+            return false;
         }
+
+        // Suppose that Ann has read 15, from a plain 5 and a tally of 10, and the tally has since grown to 11. The
+        // plain 5 is still there, but it is not what she has read.
+        let has_grown = self.current_at(entry.path).any(|other| self.has_seen_part_of(&other));
+        !has_grown
     }
 
-    /// The objects that the client has seen and has changed a part of, and that were removed meanwhile. They are sorted.
-    fn removed_objects<'n>(
+    /// Decides on a leaf for which the seen fields do not tell what the client has read. Returns the kind of entry to
+    /// write, or `None` to leave the field alone.
+    fn decide_without_hash(&self, leaf: &Node<'_>, has_unseen_removal: bool) -> Result<Option<Kind>, DocumentError> {
+        let at_path = entries::at(self.held, leaf.path);
+        let Some(stored) = shown::node(at_path, false, |entry| self.life.shows(entry)) else {
+            // If no field has gone since the read, the client has added this one. But if Bob has removed some field, it
+            // may have been this one, and writing it would bring it back.
+            if has_unseen_removal {
+                self.refuse_if_exact()?;
+            }
+            return Ok(Some(Kind::Value));
+        };
+
+        // Changed or not, the document already shows what the client sends.
+        if spelling::is_same(stored.value.as_deref(), leaf.value.as_deref()) {
+            return Ok(None);
+        }
+
+        // Bob has set `jam` to 2, and Ann sends 1. If she has left the field alone, writing it undoes Bob's change. If
+        // she has set it, not writing it loses hers.
+        self.refuse_if_exact()?;
+        if self.is_counter(leaf.path) { Ok(None) } else { Ok(Some(Kind::Doubtful)) }
+    }
+
+    /// The objects of which the client has changed a part, and that were removed after its read. They are sorted.
+    fn objects_to_restore<'n>(
         &self,
         changed: &[&'n [u8]],
         unchanged: &[&Node<'_>],
@@ -104,159 +175,215 @@ impl<'a> Draft<'a> {
         if objects.is_empty() && self.changes_without_a_value(unchanged) {
             objects.push(&[]);
         }
-        let has_rest = |path: &[u8]| {
-            unchanged
-                .get(unchanged.partition_point(|leaf| leaf.path < path))
-                .is_some_and(|it| it.path.starts_with(path))
+
+        objects.retain(|object| has_leaf_within(unchanged, object) && self.was_removed_since_read(object));
+        if objects.is_empty() {
+            return Ok(objects);
+        }
+
+        // If this node is behind, an object that looks removed may only have yet to arrive:
+        // 1. Ann reads the object from a replica that is then cut off.
+        // 2. Bob changes one of its members there.
+        // 3. Restoring Ann's unchanged members here would undo his change.
+        // That does not apply to a document that has expired here, because it must have arrived.
+        let has_expired = !self.is_alive && !self.life.ended.is_empty();
+        if self.is_behind && !has_expired {
+            self.refuse_if_exact()?;
+            return Ok(Vec::new());
+        }
+
+        let is_in_doubt =
+            |object: &&[u8]| !self.has_unseen_removal_mark(object) && self.may_have_been_emptied(object, unchanged);
+        if objects.iter().any(is_in_doubt) {
+            self.refuse_if_exact()?;
+        }
+
+        reached("restored objects");
+        if mutant("restores no objects") {
+            return Ok(Vec::new());
+        }
+        Ok(objects)
+    }
+
+    /// Whether a write that the client has not seen has removed the object, as far as this node can tell.
+    fn was_removed_since_read(&self, object: &[u8]) -> bool {
+        self.has_unseen_removal_mark(object) || self.has_lost_object(object) || !self.has_seen_any(object)
+    }
+
+    /// Whether the object, or one around it, has a removal mark from after the client's read.
+    fn has_unseen_removal_mark(&self, object: &[u8]) -> bool {
+        let is_after_read = |dot: Dot| {
+            if self.author.has_seen(dot) || self.duplicates.contains(dot) {
+                return false;
+            }
+            // No reader's context has the removals of an expired life, but they came before all present fields.
+            let is_from_expired_life = self.is_alive && self.life.has_outlived(dot);
+            !is_from_expired_life
         };
-        // No reader's context has the removals of an expired life, but they came before all fields of the present one.
-        let is_earlier = |dot| self.is_alive && self.life.has_outlived(dot);
-        let is_unseen = |dot| !self.author.has_seen(dot) && !self.duplicates.contains(dot) && !is_earlier(dot);
-        let is_marked_removed = |path| merge::is_marked_removed(self.held, path, is_unseen);
-        let is_removed = |path| is_marked_removed(path) || self.has_lost_object(path) || !self.has_seen_any(path);
-        objects.retain(|path| has_rest(path) && is_removed(path));
-        // Ann has read an object from a replica that is cut off now. Here it looks removed, but it has only yet to arrive. Her
-        // unchanged members would undo what Bob has written there since. A document that has expired here has arrived.
-        let has_expired = || !self.is_alive && !self.life.ended.is_empty();
-        if self.is_behind && !objects.is_empty() && !has_expired() {
-            return self.refuse().map(|()| Vec::new());
-        }
-        if objects.iter().any(|path| !is_marked_removed(path) && self.may_have_been_emptied(path, unchanged)) {
-            self.refuse()?;
-        }
-        objects.iter().take(1).for_each(|_| reached("restored objects"));
-        Ok(if mutant("restores no objects") { Vec::new() } else { objects })
+        merge::is_marked_removed(self.held, object, is_after_read)
     }
 
     /// Whether a PUT that writes no value still counts as a change of the whole document.
     fn changes_without_a_value(&self, unchanged: &[&Node<'_>]) -> bool {
-        // Ann sends back what she has read. That stores a document again that has expired, but it does not undo Bob's delete.
+        // Ann sends back what she has read. That stores an expired document again, but it does not undo Bob's delete.
         let is_deleted = self.life.heads.iter().any(|head| head.is_deletion && !self.author.has_seen(head.dot));
         let has_expired = !self.is_alive && !is_deleted;
+        if has_expired {
+            return true;
+        }
+
         // Ann has only taken members out. That is a change like any other, so the rest is written whole.
-        let has_removed_values = || unchanged.len() < self.seen_fields.values();
-        has_expired || has_removed_values()
+        unchanged.len() < self.seen_fields.values()
     }
 
     /// Whether the client may have changed one member of an object and left another, neither of which has arrived here.
     ///
-    /// Ann has read `{"count":1,"price":3}` from a replica that is cut off now, and changes `count`. Only that would be written, so
-    /// readers here would get a count without a price (D5).
+    /// 1. Ann reads `{"count":1,"price":3}` from a replica that is then cut off, and changes `count`.
+    /// 2. Only `count` would be written, so readers here would get a count without a price (D5).
     fn would_tear(&self, changed: &[&[u8]], unchanged: &[&Node<'_>]) -> bool {
         let may_lack_members = self.is_behind && self.is_alive;
         if !may_lack_members {
             return false;
         }
+
         let has_only_added = unchanged.len() >= self.seen_fields.values();
         if has_only_added {
             return false;
         }
+
         let is_missing = |path: &&[u8]| !self.has_seen_any(path);
-        let incomplete = path::enclosing(unchanged.iter().map(|leaf| leaf.path).filter(is_missing));
-        let mut parents = changed.iter().copied().filter(is_missing).filter_map(path::parent);
-        parents.any(|parent| incomplete.binary_search(&parent).is_ok())
+        let incomplete_objects = path::enclosing(unchanged.iter().map(|leaf| leaf.path).filter(is_missing));
+        let mut changed_objects = changed.iter().copied().filter(is_missing).filter_map(path::parent);
+        changed_objects.any(|object| incomplete_objects.binary_search(&object).is_ok())
     }
 
-    /// Whether an entry of the object itself is gone that the client has seen.
+    /// Whether one of the object's own entries ([`Kind::Object`]) that the client has seen is gone.
     fn has_lost_object(&self, path: &[u8]) -> bool {
-        let left = self.shown_at(path).filter(|entry| entry.kind == Kind::Object && self.author.has_seen(entry.dot));
         // If this node is behind, the entry may only have yet to arrive.
         let can_tell = self.footing.is_exact && !self.is_behind;
-        can_tell && left.count() < self.seen_fields.object_entries(path)
+        if !can_tell {
+            return false;
+        }
+
+        let left = self.current_at(path).filter(|entry| entry.kind == Kind::Object && self.author.has_seen(entry.dot));
+        left.count() < self.seen_fields.object_entries(path)
     }
 
-    /// Whether others may have removed only members of the object, which must not return.
+    /// Whether other writes may have removed only members of the object, which must not return.
     ///
-    /// A patch of `jam` has survived a delete, and Ann reads `{"jam":1}`. That object has no entry of its own, whose loss would show
-    /// a further removal. If `jam` is gone when she adds `milk`, Bob may have removed the member or the object. Restoring the
-    /// object would bring back a member that he has removed.
+    /// 1. A patch of `jam` survives a concurrent delete, and Ann reads `{"jam":1}`. That object has no entry of its
+    ///    own, whose loss would show a further removal.
+    /// 2. When she adds `milk`, `jam` is gone. Bob may have removed either the member or the whole object.
+    /// 3. If he has removed the member, restoring the object would bring it back.
     fn may_have_been_emptied(&self, object: &[u8], unchanged: &[&Node<'_>]) -> bool {
-        let exists = |path: &[u8]| self.fields_within(path).next().is_some();
         let had_no_entry = self.seen_fields.is_complete() && self.seen_fields.object_entries(object) == 0;
-        let has_lost_member = || unchanged.iter().any(|leaf| leaf.path.starts_with(object) && !exists(leaf.path));
-        had_no_entry && exists(object) && has_lost_member()
+        if !had_no_entry || !self.exists(object) {
+            return false;
+        }
+        unchanged.iter().any(|leaf| leaf.path.starts_with(object) && !self.exists(leaf.path))
     }
 
-    /// Whether an unchanged value is written again. If all members may have been replaced one by one, their successors stay.
+    /// Whether an unchanged leaf is written again, because it is in one of the `removed` objects.
     fn is_restored(&self, leaf: &[u8], removed: &[&[u8]]) -> bool {
-        let mut around = path::ancestors(leaf).chain([leaf]).filter(|path| removed.binary_search(path).is_ok());
-        around.any(|object| match self.has_lost_object(object) {
-            true => !self.has_seen_any(leaf),
-            false => self.fields_within(leaf).next().is_none(),
+        let mut removed_around = path::ancestors_and_self(leaf).filter(|path| removed.binary_search(path).is_ok());
+        removed_around.any(|object| {
+            if self.has_lost_object(object) {
+                return !self.has_seen_any(leaf);
+            }
+            // The object may only look removed because its members were replaced one by one. Their successors stay.
+            !self.exists(leaf)
         })
     }
 
-    /// Whether anything is left at or below the path that the client has seen.
+    /// Whether any field is left at or below the path that the client has seen.
     fn has_seen_any(&self, path: &[u8]) -> bool {
         self.fields_within(path).any(|entry| self.has_seen(entry) || self.has_seen_part_of(entry))
     }
 
+    /// Whether the document had an unexpired field at or below the path before this write.
+    fn exists(&self, path: &[u8]) -> bool {
+        self.fields_within(path).next().is_some()
+    }
+
     fn fields_within(&self, path: &[u8]) -> impl Iterator<Item = &Entry<'a>> {
-        self.held[entries::within(self.held, path)].iter().filter(|entry| self.life.shows(entry))
+        entries::within(self.held, path).iter().filter(|entry| self.life.shows(entry))
     }
 
     fn is_counter(&self, path: &[u8]) -> bool {
-        entries::here(self.held, path).iter().any(|entry| entry.kind == Kind::Tally)
+        entries::at(self.held, path).iter().any(|entry| entry.kind == Kind::Tally)
     }
 
-    /// Removes what the client has seen, except for its unchanged values and the objects that it still has.
+    /// Removes what the client has seen, except for its unchanged values and the objects that its body still has.
     fn replace_all_but(&mut self, sent: &[Entry<'_>], unchanged: &[&Node<'_>]) -> Result<(), DocumentError> {
-        for (place, entry) in self.held.iter().enumerate() {
-            let is_unchanged = || unchanged.binary_search_by_key(&entry.path, |leaf| leaf.path).is_ok();
-            let fate = match entries::here(sent, entry.path).first() {
-                // The client has taken the field out.
-                None => Fate::Replaced,
-                // Each PUT has all of the metadata.
-                Some(_) if entry.kind == Kind::Meta => Fate::Replaced,
-                Some(field) if field.kind == Kind::Object && entry.kind == Kind::Object => Fate::Stays,
-                Some(_) if !is_unchanged() => Fate::Replaced,
-                Some(field) => self.fate_beside_unchanged(entry, field),
-            };
-            match fate {
-                Fate::Stays => {}
-                Fate::Overruled => self.overrule(entry),
-                Fate::Replaced => self.replace_if_seen(place)?,
+        for (index, entry) in self.held.iter().enumerate() {
+            match self.fate_of(entry, sent, unchanged) {
+                EntryFate::Stays => {}
+                EntryFate::Overruled => self.overrule(entry),
+                EntryFate::Replaced => self.replace_if_seen(index)?,
             }
         }
         Ok(())
     }
 
-    /// Decides on a stored entry at the path of a field that the client has left unchanged.
-    fn fate_beside_unchanged(&self, entry: &Entry<'_>, field: &Entry<'_>) -> Fate {
-        if field.kind != Kind::Object {
-            let is_sent = |it: &Entry<'_>| spelling::is_same(Some(it.data), Some(field.data));
-            // All entries of a counter together make the number that the client has read.
-            if self.is_counter(entry.path) || is_sent(entry) {
-                return Fate::Stays;
-            }
-            // The value that the client has read is not here, and is not written. Without its rival, the field would be missing.
-            if !self.shown_at(entry.path).any(|it| it.kind.is_value() && is_sent(&it)) {
-                return Fate::Stays;
-            }
+    fn fate_of(&self, entry: &Entry<'_>, sent: &[Entry<'_>], unchanged: &[&Node<'_>]) -> EntryFate {
+        let Some(field) = entries::at(sent, entry.path).first() else {
+            // The client has taken the field out.
+            return EntryFate::Replaced;
+        };
+
+        // Each PUT has all of the metadata.
+        if entry.kind == Kind::Meta {
+            return EntryFate::Replaced;
         }
-        let is_member = entry.kind.is_value() && !entry.path.is_empty();
-        if is_member && self.footing.is_exact { Fate::Overruled } else { Fate::Replaced }
+        if field.kind == Kind::Object && entry.kind == Kind::Object {
+            return EntryFate::Stays;
+        }
+
+        let is_unchanged = unchanged.binary_search_by_key(&entry.path, |leaf| leaf.path).is_ok();
+        if is_unchanged { self.fate_beside_unchanged(entry, field) } else { EntryFate::Replaced }
     }
 
-    /// Hides the rival of an unchanged value. If it were removed, a delete that has seen only the winner would leave the
-    /// object without this member (D5).
+    /// Decides on a stored entry at the path of a field that the client has left unchanged.
+    fn fate_beside_unchanged(&self, entry: &Entry<'_>, field: &Entry<'_>) -> EntryFate {
+        if field.kind != Kind::Object {
+            // All entries of a counter together make the number that the client has read.
+            if self.is_counter(entry.path) {
+                return EntryFate::Stays;
+            }
+
+            let is_sent = |stored: &Entry<'_>| spelling::is_same(Some(stored.data), Some(field.data));
+            if is_sent(entry) {
+                return EntryFate::Stays;
+            }
+
+            // If the value that the client has read is not here, it is not written either. The concurrent value must
+            // then stay, or the field would be missing.
+            let has_sent_value = self.current_at(entry.path).any(|stored| stored.kind.is_value() && is_sent(&stored));
+            if !has_sent_value {
+                return EntryFate::Stays;
+            }
+        }
+
+        let is_member = entry.kind.is_value() && !entry.path.is_empty();
+        if is_member && self.footing.is_exact { EntryFate::Overruled } else { EntryFate::Replaced }
+    }
+
+    /// Hides a value that is concurrent with an unchanged one. If it were removed instead, a delete that has seen only
+    /// the winning value would leave the object without this member (D5).
     fn overrule(&mut self, concurrent: &Entry<'_>) {
-        if self.has_seen(concurrent)
-            && !entries::here(self.held, concurrent.path).iter().any(|mark| mark.overrules(concurrent))
-        {
+        if !self.has_seen(concurrent) {
+            return;
+        }
+
+        let is_overruled = entries::at(self.held, concurrent.path).iter().any(|mark| mark.overrules(concurrent));
+        if !is_overruled {
             self.add_numbers(concurrent.path, Kind::Overruled, [concurrent.dot.actor.0, concurrent.dot.counter]);
         }
     }
 }
 
-/// What a PUT does to a stored entry.
-enum Fate {
-    Stays,
-    /// It stays, but is no conflict any more.
-    Overruled,
-    /// It goes, if the client has seen it.
-    Replaced,
+/// Whether any of these sorted leaves is at or below the path.
+fn has_leaf_within(leaves: &[&Node<'_>], path: &[u8]) -> bool {
+    let first = leaves.partition_point(|leaf| leaf.path < path);
+    leaves.get(first).is_some_and(|leaf| leaf.path.starts_with(path))
 }
-
-/// The values to be written, each with its kind, and the unchanged ones.
-type Changes<'n> = (Vec<(&'n Node<'n>, Kind)>, Vec<&'n Node<'n>>);

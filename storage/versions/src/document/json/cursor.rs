@@ -1,7 +1,10 @@
-//! Walks through JSON whose syntax has been checked.
+//! A cursor that walks through JSON whose syntax has been checked.
 //!
-//! `serde_json` hands out a value either as text or in parts. A reader that keeps the digits of numbers needs the text, and would
-//! read it again for each level above it. A cursor tells the type first, so every byte is passed once.
+//! `serde_json` hands out a value either as text or in *parts*, which are an object's members or an array's items. A
+//! reader that keeps the digits of numbers needs the text, and so would read each value again for every level above it.
+//! A cursor tells the type of a value before it is consumed, so every byte is read once.
+//!
+//! The cursor itself checks nothing, and can panic on invalid JSON.
 
 use std::borrow::Cow;
 
@@ -9,7 +12,7 @@ use serde_json::value::RawValue;
 
 use super::{DocumentError, Result};
 
-/// A place before a value, in valid JSON.
+/// A position before a value, in valid JSON.
 pub(crate) struct Cursor<'a> {
     text: &'a [u8],
     at: usize,
@@ -27,12 +30,12 @@ impl<'a> Cursor<'a> {
         Ok(Self::of_valid(text))
     }
 
-    /// The text is a part of one that was checked, or this crate has written it.
+    /// Skips the check. The text must come from a text that was checked, or this crate must have written it.
     pub(crate) fn of_valid(text: &'a [u8]) -> Self {
         Self { text, at: 0 }
     }
 
-    /// The first byte of the next value.
+    /// Skips white space, and returns the first byte of the next value.
     pub(crate) fn peek(&mut self) -> u8 {
         while let b' ' | b'\t' | b'\n' | b'\r' = self.text[self.at] {
             self.at += 1;
@@ -45,25 +48,28 @@ impl<'a> Cursor<'a> {
         matches!(self.peek(), b'{' | b'[')
     }
 
-    /// Passes the next value, and returns its text.
+    /// Consumes the next value, and returns its text.
     pub(crate) fn value(&mut self) -> &'a [u8] {
-        self.passed_by(|cursor| match cursor.text[cursor.at] {
-            b'"' => cursor.pass_string(),
-            b'{' | b'[' => cursor.pass_parts(),
-            _ => cursor.pass_word(),
+        self.text_consumed_by(|cursor| match cursor.text[cursor.at] {
+            b'"' => cursor.skip_string(),
+            b'{' | b'[' => cursor.skip_object_or_array(),
+            _ => cursor.skip_number_or_keyword(),
         })
     }
 
-    /// The text of the next value, which `pass` must pass.
-    pub(crate) fn passed_by(&mut self, pass: impl FnOnce(&mut Self)) -> &'a [u8] {
+    /// Calls `consume`, which must consume exactly the next value, and returns the text of that value.
+    pub(crate) fn text_consumed_by(&mut self, consume: impl FnOnce(&mut Self)) -> &'a [u8] {
+        // The white space before the value is not part of its text.
         self.peek();
+
         let start = self.at;
-        pass(self);
+        consume(self);
         &self.text[start..self.at]
     }
 
-    /// Passes the next value. Stops before each member of an object, or item of an array, which `visit` must pass.
-    pub(crate) fn each<E>(
+    /// Consumes the next value. If it is an object or an array, calls `visit` before each member or item, with the name
+    /// of a member. `visit` must consume exactly that one value.
+    pub(crate) fn each_part<E>(
         &mut self,
         mut visit: impl FnMut(&mut Self, Option<Name<'a>>) -> std::result::Result<(), E>,
     ) -> std::result::Result<(), E> {
@@ -71,49 +77,57 @@ impl<'a> Cursor<'a> {
             self.value();
             return Ok(());
         }
-        let is_object = self.take() == b'{';
+
+        let is_object = self.take_punctuation() == b'{';
         while !matches!(self.peek(), b'}' | b']') {
-            let name = is_object.then(|| self.name());
+            let name = if is_object { Some(self.name()) } else { None };
             visit(self, name)?;
-            self.at += usize::from(self.peek() == b',');
+
+            if self.peek() == b',' {
+                self.at += 1;
+            }
         }
-        self.take();
+
+        self.take_punctuation();
         Ok(())
     }
 
+    /// Consumes the name of a member, and the colon after it.
     fn name(&mut self) -> Name<'a> {
         let name = Name(self.value());
-        self.take();
+        self.take_punctuation();
         name
     }
 
-    /// Passes a bracket or a colon.
-    fn take(&mut self) -> u8 {
+    /// Consumes a bracket or a colon.
+    fn take_punctuation(&mut self) -> u8 {
         let byte = self.peek();
         self.at += 1;
         byte
     }
 
-    fn pass_string(&mut self) {
-        let (text, mut at) = (self.text, self.at + 1);
+    fn skip_string(&mut self) {
+        let text = self.text;
+        let mut at = self.at + 1;
         while text[at] != b'"' {
             at += if text[at] == b'\\' { 2 } else { 1 };
         }
         self.at = at + 1;
     }
 
-    fn pass_parts(&mut self) {
+    fn skip_object_or_array(&mut self) {
         let mut depth = 0_usize;
         loop {
             match self.text[self.at] {
                 b'"' => {
-                    self.pass_string();
+                    self.skip_string();
                     continue;
                 }
                 b'{' | b'[' => depth += 1,
                 b'}' | b']' => depth -= 1,
                 _ => {}
             }
+
             self.at += 1;
             if depth == 0 {
                 return;
@@ -121,7 +135,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    fn pass_word(&mut self) {
+    fn skip_number_or_keyword(&mut self) {
         while self.at < self.text.len() && !matches!(self.text[self.at], b',' | b'}' | b']' | ..=b' ') {
             self.at += 1;
         }
@@ -131,9 +145,11 @@ impl<'a> Cursor<'a> {
 impl<'a> Name<'a> {
     /// The name without its escapes.
     pub(crate) fn text(self) -> Result<Cow<'a, str>> {
-        let text = match self.0.contains(&b'\\') {
-            true => serde_json::from_slice(self.0).ok().map(Cow::Owned),
-            false => std::str::from_utf8(&self.0[1..self.0.len() - 1]).ok().map(Cow::Borrowed),
+        let quoted = self.0;
+        let text = if quoted.contains(&b'\\') {
+            serde_json::from_slice(quoted).ok().map(Cow::Owned)
+        } else {
+            std::str::from_utf8(&quoted[1..quoted.len() - 1]).ok().map(Cow::Borrowed)
         };
         text.ok_or_else(|| DocumentError::BadJson("a name contains an unpaired surrogate".into()))
     }

@@ -1,4 +1,7 @@
-//! Finds the parts of a JSON text that pointers lead to (RFC 6901, section 4), all in one pass.
+//! Finds the parts of a JSON text that JSON Pointers lead to (RFC 6901, section 4).
+//!
+//! Indexes and conditions on fields use this to read a few fields of a stored value. All pointers are followed
+//! together, in one pass over the text.
 
 use std::convert::Infallible;
 
@@ -6,7 +9,8 @@ use smallvec::SmallVec;
 
 use super::{Cursor, DEPTH_MAX, DocumentError, Result};
 
-/// For each pointer its part, if there is one. An error concerns only that pointer: an object on its way has a name that is no text.
+/// For each pointer, the part that it leads to, if there is one. An error concerns only that pointer: an object on its
+/// way has a name that is not valid Unicode.
 pub type Selected<'a> = SmallVec<Result<Option<&'a [u8]>>, 4>;
 
 /// Returns the part of a JSON text that the names of a pointer lead to, if there is one.
@@ -19,67 +23,91 @@ pub fn select_each<'a>(text: &'a [u8], pointers: &[&[String]]) -> Result<Selecte
     if pointers.iter().any(|names| names.len() > DEPTH_MAX) {
         return Err(DocumentError::TooDeep);
     }
+
     let mut cursor = Cursor::checked(text).map_err(|_| DocumentError::StoredNotJson)?;
     let mut found = SmallVec::from_iter(std::iter::repeat_n(Ok(None), pointers.len()));
-    let all: Followed<'_> = pointers.iter().enumerate().map(|(number, names)| Pointer::new(number, names)).collect();
+    let all: Pointers<'_> = pointers.iter().enumerate().map(|(slot, names)| Pointer::new(slot, names)).collect();
+
     follow(&mut cursor, &all, &mut found);
     Ok(found)
 }
 
 /// The index in an array that a name in a pointer stands for. It has neither a sign nor leading zeros.
-pub(in crate::document) fn place(name: &str) -> Option<usize> {
-    name.parse::<usize>().ok().filter(|place| place.to_string() == name)
+pub(in crate::document) fn array_index(name: &str) -> Option<usize> {
+    name.parse::<usize>().ok().filter(|index| index.to_string() == name)
 }
 
-/// What is left of a pointer.
+/// A pointer while it is followed.
 #[derive(Clone, Copy)]
 struct Pointer<'p> {
-    number: usize,
+    /// Where its result goes in [`Selected`].
+    slot: usize,
+    /// The names that are still to be followed.
     names: &'p [String],
-    /// The index in an array that the first name stands for.
-    place: Option<usize>,
+    /// The index in an array that the first of those names stands for.
+    array_index: Option<usize>,
 }
 
-type Followed<'p> = SmallVec<Pointer<'p>, 4>;
+type Pointers<'p> = SmallVec<Pointer<'p>, 4>;
 
 impl<'p> Pointer<'p> {
-    fn new(number: usize, names: &'p [String]) -> Self {
-        Self { number, names, place: names.first().and_then(|name| place(name)) }
+    fn new(slot: usize, names: &'p [String]) -> Self {
+        Self { slot, names, array_index: names.first().and_then(|name| array_index(name)) }
+    }
+
+    /// The pointer after its first name was followed.
+    fn advanced(&self) -> Self {
+        Self::new(self.slot, &self.names[1..])
     }
 }
 
-/// Passes the next value, to which these pointers have led.
+/// Consumes the next value, to which these pointers have led. Some may end here, and others lead into the value.
 fn follow<'a>(cursor: &mut Cursor<'a>, pointers: &[Pointer<'_>], found: &mut Selected<'a>) {
-    let deeper: Followed<'_> = pointers.iter().copied().filter(|pointer| !pointer.names.is_empty()).collect();
-    // An earlier member may have had the same name.
-    deeper.iter().for_each(|pointer| found[pointer.number] = Ok(None));
-    let text = match deeper.is_empty() {
-        true => cursor.value(),
-        false => cursor.passed_by(|cursor| follow_into_parts(cursor, &deeper, found)),
+    let deeper: Pointers<'_> = pointers.iter().copied().filter(|pointer| !pointer.names.is_empty()).collect();
+
+    // An earlier member may have had the same name. What was found in that one no longer counts.
+    for pointer in &deeper {
+        found[pointer.slot] = Ok(None);
+    }
+
+    let text = if deeper.is_empty() {
+        cursor.value()
+    } else {
+        cursor.text_consumed_by(|cursor| follow_into_parts(cursor, &deeper, found))
     };
-    pointers.iter().filter(|it| it.names.is_empty()).for_each(|pointer| found[pointer.number] = Ok(Some(text)));
+
+    for pointer in pointers.iter().filter(|pointer| pointer.names.is_empty()) {
+        found[pointer.slot] = Ok(Some(text));
+    }
 }
 
+/// Consumes the next value, and follows each pointer into the member or item that its first name stands for.
 fn follow_into_parts<'a>(cursor: &mut Cursor<'a>, pointers: &[Pointer<'_>], found: &mut Selected<'a>) {
-    let (mut place, mut has_bad_name) = (0, false);
-    let Ok(()) = cursor.each::<Infallible>(|cursor, name| {
+    let mut index = 0;
+    let mut has_bad_name = false;
+
+    let Ok(()) = cursor.each_part::<Infallible>(|cursor, name| {
         let name = name.map(|name| name.text());
         has_bad_name |= matches!(name, Some(Err(_)));
+
         let leads_here = |pointer: &&Pointer<'_>| match &name {
             Some(name) => name.as_deref() == Ok(pointer.names[0].as_str()),
-            None => pointer.place == Some(place),
+            None => pointer.array_index == Some(index),
         };
         if pointers.iter().any(|pointer| leads_here(&pointer)) {
-            let inside: Followed<'_> =
-                pointers.iter().filter(leads_here).map(|it| Pointer::new(it.number, &it.names[1..])).collect();
+            let inside: Pointers<'_> = pointers.iter().filter(leads_here).map(Pointer::advanced).collect();
             follow(cursor, &inside, found);
         } else {
             cursor.value();
         }
-        place += 1;
+
+        index += 1;
         Ok(())
     });
+
     if has_bad_name {
-        pointers.iter().for_each(|pointer| found[pointer.number] = Err(DocumentError::StoredNotJson));
+        for pointer in pointers {
+            found[pointer.slot] = Err(DocumentError::StoredNotJson);
+        }
     }
 }

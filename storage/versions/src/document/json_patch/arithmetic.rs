@@ -1,5 +1,7 @@
-//! Rondo's extensions of JSON Patch: `rondo-add` and `rondo-max`. Their clients need not know the stored number, so concurrent
-//! patches do not make each other fail.
+//! Rondo's extensions of JSON Patch: `rondo-add` and `rondo-max`.
+//!
+//! With the standard operations, a client has to read a number, `test` it and `replace` it. With these, it need not
+//! know the stored number, so concurrent patches do not make each other fail.
 
 use bytes::Bytes;
 
@@ -9,9 +11,10 @@ use super::decimal::Decimal;
 /// What an operation makes of a number.
 #[derive(Debug)]
 pub(super) enum Arithmetic {
-    /// Adds to it, if the sum is within the bounds. A missing number counts as 0.
+    /// Adds to the number, if the sum is within the bounds. A missing number counts as 0.
     Add { amount: Decimal, min: Option<Decimal>, max: Option<Decimal> },
-    /// Replaces it with this number, spelled like this, if that is greater or there is none.
+    /// Stores the given number if it is greater than the stored one, or if there is none. The bytes are its JSON as
+    /// sent.
     Max(Decimal, Bytes),
 }
 
@@ -19,6 +22,7 @@ impl Arithmetic {
     /// The JSON that takes the place of `stored`.
     pub(super) fn applied_to(&self, stored: Option<Bytes>) -> Result<Bytes, Mismatch> {
         let number = stored.as_deref().map(stored_number).transpose()?;
+
         match self {
             Self::Add { amount, min, max } => {
                 let sum = number.unwrap_or(Decimal::ZERO).checked_add(*amount).ok_or(Mismatch::TooManyDigits)?;
@@ -30,14 +34,20 @@ impl Arithmetic {
                 }
                 Ok(sum.to_string().into())
             }
-            Self::Max(offered, text) => {
-                let stays = number.is_some_and(|number| !number.is_below(*offered));
-                Ok(stored.filter(|_| stays).unwrap_or_else(|| text.clone()))
+            Self::Max(offered, offered_json) => {
+                let is_high_enough = number.is_some_and(|number| !number.is_below(*offered));
+                match stored {
+                    Some(stored) if is_high_enough => Ok(stored),
+                    _ => Ok(offered_json.clone()),
+                }
             }
         }
     }
 }
 
 fn stored_number(json: &[u8]) -> Result<Decimal, Mismatch> {
-    Decimal::read(json).ok_or(if Decimal::is_number(json) { Mismatch::TooManyDigits } else { Mismatch::NotANumber })
+    if !Decimal::is_number(json) {
+        return Err(Mismatch::NotANumber);
+    }
+    Decimal::read(json).ok_or(Mismatch::TooManyDigits)
 }

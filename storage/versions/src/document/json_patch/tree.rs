@@ -1,4 +1,7 @@
-//! A JSON value while a patch changes it. Only the objects and arrays on the patch's paths are taken apart.
+//! Holds a JSON value while a JSON Patch changes it.
+//!
+//! The value starts as one piece of text. Only the objects and arrays on the patch's paths are *opened*, which means
+//! parsed into their *parts*: their members or items. Everything else stays text, and is copied to the result as it is.
 
 use std::collections::BTreeMap;
 
@@ -6,9 +9,12 @@ use bytes::Bytes;
 
 use super::{Cursor, DocumentError, Name, PARTS_MAX, Result, json};
 
-/// A value, and how much more work the patch may cause. The leader holds the key's lock meanwhile.
+/// A value, and how much more work the patch may cause. The work is limited because the leader holds the key's lock
+/// while it applies the patch.
 pub(super) struct Tree {
+    /// `None` if the key has no value.
     root: Option<Node>,
+    /// How many more members and items may be parsed or created.
     parts_left: usize,
     /// The bytes that may still be copied or compared. Without a limit, each `copy` could double the value.
     bytes_left: usize,
@@ -37,15 +43,18 @@ impl Tree {
 
     /// The JSON at a path, if there is any.
     pub(super) fn text_at(&mut self, path: &[String]) -> Result<Option<Bytes>> {
-        let text = match path.split_last() {
-            Some((name, parent)) => self.open(parent)?.and_then(|parent| parent.part(name)).map(|node| node.text()),
-            None => self.root.as_ref().map(Node::text),
+        let node = match path.split_last() {
+            Some((name, parent)) => self.open(parent)?.and_then(|parent| parent.part(name)),
+            None => self.root.as_mut(),
         };
-        text.map(|text| self.count(text)).transpose()
+        let Some(node) = node else { return Ok(None) };
+
+        let text = node.text();
+        self.charge(text).map(Some)
     }
 
-    /// Counts a text among the bytes that the patch copies or compares.
-    pub(super) fn count(&mut self, text: Bytes) -> Result<Bytes> {
+    /// Counts a text against the bytes that the patch may copy or compare, and returns it.
+    pub(super) fn charge(&mut self, text: Bytes) -> Result<Bytes> {
         self.bytes_left = self.bytes_left.checked_sub(text.len()).ok_or(DocumentError::PatchTooLarge)?;
         Ok(text)
     }
@@ -53,11 +62,16 @@ impl Tree {
     /// Takes out the value at a path, if there is one.
     pub(super) fn remove(&mut self, path: &[String]) -> Result<Option<Node>> {
         let Some((name, parent)) = path.split_last() else { return Ok(self.root.take()) };
-        Ok(match self.open(parent)? {
+
+        let removed = match self.open(parent)? {
             Some(Node::Object(members)) => members.remove(name),
-            Some(Node::Array(items)) => json::place(name).filter(|at| *at < items.len()).map(|at| items.remove(at)),
+            Some(Node::Array(items)) => match json::array_index(name) {
+                Some(index) if index < items.len() => Some(items.remove(index)),
+                _ => None,
+            },
             Some(Node::Text(_)) | None => None,
-        })
+        };
+        Ok(removed)
     }
 
     /// Sets a member, or inserts an item. Returns false if there is no such place.
@@ -66,16 +80,20 @@ impl Tree {
             self.root = Some(node);
             return Ok(true);
         };
-        match (self.open(parent)?, json::place(name)) {
-            (Some(Node::Object(members)), _) => drop(members.insert(name.clone(), node)),
-            (Some(Node::Array(items)), Some(at)) if at <= items.len() => items.insert(at, node),
+
+        match (self.open(parent)?, json::array_index(name)) {
+            (Some(Node::Object(members)), _) => {
+                members.insert(name.clone(), node);
+            }
+            (Some(Node::Array(items)), Some(index)) if index <= items.len() => items.insert(index, node),
+            // In a pointer, `-` stands for the end of an array.
             (Some(Node::Array(items)), None) if name == "-" => items.push(node),
             _ => return Ok(false),
         }
         Ok(true)
     }
 
-    /// Creates the objects on the way to a path, as far as they are missing from objects.
+    /// Creates the missing objects on the way to a path. It adds members to objects, but never items to arrays.
     pub(super) fn make_objects_above(&mut self, path: &[String]) -> Result<()> {
         for depth in 0..path.len() {
             let object = &path[..depth];
@@ -93,10 +111,11 @@ impl Tree {
         Ok(matches!(self.open(parent)?, Some(Node::Object(_))))
     }
 
-    /// Takes apart the node at a path and those above it, and returns it.
+    /// Opens the node at a path and those above it, and returns it.
     fn open(&mut self, path: &[String]) -> Result<Option<&mut Node>> {
         let Some(mut node) = self.root.as_mut() else { return Ok(None) };
         node.open(path, &mut self.parts_left)?;
+
         for (depth, name) in (1..).zip(path) {
             let Some(part) = node.part(name) else { return Ok(None) };
             part.open(&path[depth..], &mut self.parts_left)?;
@@ -107,7 +126,7 @@ impl Tree {
 }
 
 impl Node {
-    /// Takes a text apart, and its parts along a path.
+    /// If the node is the text of an object or an array, parses it, and the parts along a path in the same pass.
     fn open(&mut self, path: &[String], parts_left: &mut usize) -> Result<()> {
         if let Self::Text(text) = &*self
             && Cursor::of_valid(text).has_parts()
@@ -117,31 +136,41 @@ impl Node {
         Ok(())
     }
 
-    /// Passes the next object or array of a text.
+    /// Consumes the next object or array of `text`, and opens those of its parts that are on the path.
     fn read(text: &Bytes, json: &mut Cursor<'_>, path: &[String], parts_left: &mut usize) -> Result<Self> {
-        let (is_object, next) = (json.peek() == b'{', path.first().map(String::as_str));
-        let (place, mut members, mut items) = (next.and_then(json::place), BTreeMap::new(), Vec::new());
-        json.each(|json, name| {
+        let is_object = json.peek() == b'{';
+        let next_name = path.first().map(String::as_str);
+        let next_index = next_name.and_then(json::array_index);
+
+        let mut members = BTreeMap::new();
+        let mut items = Vec::new();
+        json.each_part::<DocumentError>(|json, name| {
             *parts_left = parts_left.checked_sub(1).ok_or(DocumentError::PatchTooLarge)?;
             let name = name.map(Name::text).transpose()?;
-            let is_on_path = if is_object { name.as_deref() == next } else { place == Some(items.len()) };
-            let part = match is_on_path && json.has_parts() {
-                true => Self::read(text, json, &path[1..], parts_left)?,
-                false => Self::Text(text.slice_ref(json.value())),
+
+            let is_on_path = if is_object { name.as_deref() == next_name } else { next_index == Some(items.len()) };
+            let part = if is_on_path && json.has_parts() {
+                Self::read(text, json, &path[1..], parts_left)?
+            } else {
+                Self::Text(text.slice_ref(json.value()))
             };
-            match name {
-                Some(name) => drop(members.insert(name.into_owned(), part)),
-                None => items.push(part),
+
+            if let Some(name) = name {
+                members.insert(name.into_owned(), part);
+            } else {
+                items.push(part);
             }
-            Ok::<_, DocumentError>(())
+            Ok(())
         })?;
+
         Ok(if is_object { Self::Object(members) } else { Self::Array(items) })
     }
 
+    /// The member or item with this name, if the node is open.
     fn part(&mut self, name: &str) -> Option<&mut Self> {
         match self {
             Self::Object(members) => members.get_mut(name),
-            Self::Array(items) => items.get_mut(json::place(name)?),
+            Self::Array(items) => items.get_mut(json::array_index(name)?),
             Self::Text(_) => None,
         }
     }
@@ -158,8 +187,10 @@ impl Node {
             Self::Text(text) => out.extend_from_slice(text),
             Self::Object(members) => {
                 out.push(b'{');
-                for (at, (name, member)) in members.iter().enumerate() {
-                    out.extend((at > 0).then_some(b','));
+                for (index, (name, member)) in members.iter().enumerate() {
+                    if index > 0 {
+                        out.push(b',');
+                    }
                     json::put_text(name, out);
                     out.push(b':');
                     member.write(out);
@@ -168,8 +199,10 @@ impl Node {
             }
             Self::Array(items) => {
                 out.push(b'[');
-                for (at, item) in items.iter().enumerate() {
-                    out.extend((at > 0).then_some(b','));
+                for (index, item) in items.iter().enumerate() {
+                    if index > 0 {
+                        out.push(b',');
+                    }
                     item.write(out);
                 }
                 out.push(b']');

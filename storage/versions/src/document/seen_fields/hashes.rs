@@ -1,8 +1,13 @@
-//! The hashes in a [sight](super), and how they tell which values of a PUT its client has changed (D3).
+//! Tells which values in a PUT its client has changed (D3), from hashes of the values that the client has read.
 //!
-//! Different values can have the same hash. So wherever the value that the client has seen is still stored, the new one is
-//! compared with that, and the hash only confirms that it is the right one. A hash decides alone only about a value that
-//! another write has replaced or removed.
+//! A read puts these hashes into the context token, as part of the [seen fields](super). Each *leaf* of the document,
+//! which is a value or an empty object, is hashed together with its path. A small document gets one hash for each leaf.
+//! In a large one, the leaves are divided into *groups* by their paths, and only the sum of each group's hashes is
+//! kept.
+//!
+//! Different values can have the same hash. So wherever the value that the client has read is still stored (*intact*),
+//! the new value is compared with that, and the hash only confirms that the stored value is the one that was read. A
+//! hash decides alone only about a value that another write has replaced or removed.
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -10,11 +15,11 @@ use crate::document::shown::{Node, leaves};
 use crate::document::spelling;
 use crate::wire::{Reader, Sink};
 
-/// The most hashes in a sight. If a document has more values, each hash stands for a group of them.
+/// The most hashes in a token. If a document has more values, each hash stands for a group of them.
 pub(super) const HASHES_MAX: usize = 256;
-/// How many long hashes a sight may have even if there is no room for them. Larger groups would refuse too many writes.
+/// How many long hashes a token may have even if there is no room for them. Larger groups would refuse too many writes.
 const HASHES_MIN: usize = 32;
-/// The most values of one group among which the unchanged ones are found by trying.
+/// For how many undecided values of one group every combination is tried, to find the unchanged ones.
 const DOUBTS_MAX: usize = 6;
 
 /// Short hashes begin with their count. Long ones begin with one of these numbers, which no such count reaches.
@@ -23,15 +28,15 @@ const LONG_OF_GROUPS: u64 = HASHES_MAX as u64 + 2;
 
 /// What the client of a PUT has done to one of the values that it sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::document) enum Verdict {
+pub(in crate::document) enum ValueChange {
     Unchanged,
     /// It has set the field to this value, or has added the field.
     Changed,
-    /// The sight does not tell.
+    /// The hashes do not tell.
     Unknown,
 }
 
-impl Verdict {
+impl ValueChange {
     fn unchanged_if(is_unchanged: bool) -> Self {
         if is_unchanged { Self::Unchanged } else { Self::Changed }
     }
@@ -42,7 +47,7 @@ impl Verdict {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Width {
+enum HashWidth {
     /// 32 bits. Nodes make them only before cluster version 9, but a client can keep its context for longer.
     #[default]
     Short,
@@ -52,7 +57,7 @@ enum Width {
 
 type HashFunction = fn(&Node<'_>) -> u64;
 
-impl Width {
+impl HashWidth {
     fn bytes(self) -> usize {
         match self {
             Self::Short => size_of::<u32>(),
@@ -60,8 +65,12 @@ impl Width {
         }
     }
 
+    /// Keeps the low bits of a hash.
     fn cut(self, hash: u64) -> u64 {
-        hash & u64::MAX >> (u64::BITS as usize - 8 * self.bytes())
+        match self {
+            Self::Short => hash & u64::from(u32::MAX),
+            Self::Long => hash,
+        }
     }
 
     /// The functions that may have made a hash of this width.
@@ -73,7 +82,7 @@ impl Width {
     }
 }
 
-/// The hash of a path and its value, in any spelling.
+/// The hash of a path and its value. It is the same for every spelling of the value, such as `9.9` and `9.90`.
 fn hash(leaf: &Node<'_>) -> u64 {
     xxh3_64_with_seed(&spelling::normal(leaf.value.as_deref().unwrap_or_default()), xxh3_64(leaf.path))
 }
@@ -97,10 +106,18 @@ fn sums<'a>(leaves: impl Iterator<Item = &'a Node<'a>>, groups: usize, hash: Has
     sums
 }
 
+fn cut_all(width: HashWidth, mut hashes: Vec<u64>) -> Vec<u64> {
+    assert!(hashes.len() <= HASHES_MAX, "seen fields with more hashes cannot be read");
+    for hash in &mut hashes {
+        *hash = width.cut(*hash);
+    }
+    hashes
+}
+
 /// The hashes of the values that a client has seen.
 #[derive(Debug, Default)]
 pub(super) struct Hashes {
-    width: Width,
+    width: HashWidth,
     is_grouped: bool,
     /// The sum of each group, or else the sorted hashes of the values.
     all: Vec<u64>,
@@ -111,51 +128,69 @@ impl Hashes {
     pub(super) fn short(nodes: &[Node<'_>]) -> Self {
         let values = leaves(nodes).count();
         if values >= HASHES_MAX {
-            return Self::new(Width::Short, true, sums(leaves(nodes), HASHES_MAX, hash));
+            return Self::of_groups(HashWidth::Short, nodes, HASHES_MAX);
         }
+
+        // Nodes of release 0.2 look for the literal hashes, so those are added where they differ. The count must stay
+        // below `HASHES_MAX`, which would mean groups.
         let mut all: Vec<u64> = leaves(nodes).map(hash).collect();
-        let respelled = leaves(nodes).map(literal_hash).zip(all.clone()).filter(|(literal, hash)| literal != hash);
-        all.extend(respelled.map(|(literal, _)| literal).take(HASHES_MAX - 1 - values));
-        Self::new(Width::Short, false, all)
+        for (index, leaf) in leaves(nodes).enumerate() {
+            let literal = literal_hash(leaf);
+            if literal != all[index] && all.len() < HASHES_MAX - 1 {
+                all.push(literal);
+            }
+        }
+        Self::of_values(HashWidth::Short, all)
     }
 
     /// As many long hashes as fit into this number of bytes.
     pub(super) fn long(nodes: &[Node<'_>], room: usize) -> Self {
-        let count_max = (room / Width::Long.bytes()).clamp(HASHES_MIN, HASHES_MAX);
+        let count_max = (room / HashWidth::Long.bytes()).clamp(HASHES_MIN, HASHES_MAX);
         if leaves(nodes).count() > count_max {
-            Self::new(Width::Long, true, sums(leaves(nodes), count_max, hash))
+            Self::of_groups(HashWidth::Long, nodes, count_max)
         } else {
-            Self::new(Width::Long, false, leaves(nodes).map(hash).collect())
+            Self::of_values(HashWidth::Long, leaves(nodes).map(hash).collect())
         }
     }
 
-    fn new(width: Width, is_grouped: bool, mut all: Vec<u64>) -> Self {
-        assert!(all.len() <= HASHES_MAX, "a sight with more hashes cannot be read");
-        all.iter_mut().for_each(|hash| *hash = width.cut(*hash));
-        if !is_grouped {
-            all.sort_unstable();
-        }
-        Self { width, is_grouped, all }
+    fn of_groups(width: HashWidth, nodes: &[Node<'_>], groups: usize) -> Self {
+        let all = cut_all(width, sums(leaves(nodes), groups, hash));
+        Self { width, is_grouped: true, all }
+    }
+
+    fn of_values(width: HashWidth, hashes: Vec<u64>) -> Self {
+        let mut all = cut_all(width, hashes);
+        all.sort_unstable();
+        Self { width, is_grouped: false, all }
     }
 
     pub(super) fn put(&self, out: &mut Vec<u8>) {
-        if self.width == Width::Long {
+        if self.width == HashWidth::Long {
             out.put_varint(if self.is_grouped { LONG_OF_GROUPS } else { LONG_OF_VALUES });
         }
+
         out.put_varint(self.all.len() as u64);
-        self.all.iter().for_each(|hash| out.put(&hash.to_le_bytes()[..self.width.bytes()]));
+        for hash in &self.all {
+            out.put(&hash.to_le_bytes()[..self.width.bytes()]);
+        }
     }
 
-    /// Reads what [`put`](Self::put) writes.
+    /// Decodes what [`put`](Self::put) writes.
     pub(super) fn read(reader: &mut Reader<'_>) -> Option<Self> {
         let (width, is_grouped, count) = match reader.varint().ok()? {
-            LONG_OF_VALUES => (Width::Long, false, reader.varint().ok()?),
-            LONG_OF_GROUPS => (Width::Long, true, reader.varint().ok().filter(|count| *count > 0)?),
-            count => (Width::Short, count == HASHES_MAX as u64, count),
+            LONG_OF_VALUES => (HashWidth::Long, false, reader.varint().ok()?),
+            LONG_OF_GROUPS => (HashWidth::Long, true, reader.varint().ok()?),
+            count => (HashWidth::Short, count == HASHES_MAX as u64, count),
         };
-        let count = usize::try_from(count).ok().filter(|count| *count <= HASHES_MAX)?;
-        let number = |bytes: &[u8]| bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
-        let all = reader.take(count * width.bytes()).ok()?.chunks(width.bytes()).map(number).collect();
+
+        let count = usize::try_from(count).ok()?;
+        if count > HASHES_MAX || (is_grouped && count == 0) {
+            return None;
+        }
+
+        let little_endian = |bytes: &[u8]| bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
+        let bytes = reader.take(count * width.bytes()).ok()?;
+        let all = bytes.chunks(width.bytes()).map(little_endian).collect();
         Some(Self { width, is_grouped, all })
     }
 
@@ -164,96 +199,137 @@ impl Hashes {
     }
 
     /// Whether each value has a hash of its own.
-    pub(super) fn are_of_values(&self) -> bool {
+    pub(super) fn has_each_value(&self) -> bool {
         !self.is_grouped && !self.all.is_empty()
     }
 
-    /// Judges each value of a PUT. `intact` has the stored nodes that the client has seen, and that no write has changed since.
-    pub(super) fn compare(&self, sent: &[&Node<'_>], intact: &[Node<'_>]) -> Vec<Verdict> {
-        if self.are_of_values() {
+    /// Tells for each value of a PUT whether the client has changed it. `intact` has the stored nodes that the client
+    /// has seen, and that no write has changed since.
+    pub(super) fn compare(&self, sent: &[&Node<'_>], intact: &[Node<'_>]) -> Vec<ValueChange> {
+        if self.has_each_value() {
             return self.compare_values(sent, intact);
         }
-        let by_value = |leaf: &&Node<'_>| match intact.binary_search_by_key(&leaf.path, |node| node.path) {
-            Ok(place) => Verdict::of_values(&intact[place], leaf),
-            Err(_) => Verdict::Unknown,
+
+        let compare_with_intact = |leaf: &&Node<'_>| match intact.binary_search_by_key(&leaf.path, |node| node.path) {
+            Ok(index) => ValueChange::of_values(&intact[index], leaf),
+            Err(_) => ValueChange::Unknown,
         };
-        let mut verdicts: Vec<_> = sent.iter().map(by_value).collect();
+        let mut changes: Vec<_> = sent.iter().map(compare_with_intact).collect();
+
         if self.is_grouped {
-            self.compare_groups(sent, intact, &mut verdicts);
+            self.compare_groups(sent, intact, &mut changes);
         }
-        verdicts
+        changes
     }
 
-    /// An intact value need not be the one that the client was shown. Ann reads `"a"`, which hides the concurrent `"b"`, and Bob
-    /// removes only `"a"`. If the `"a"` in Ann's PUT were compared with `"b"`, it would count as her change, and come back. So an
-    /// intact value counts only if the sight has its hash.
-    fn compare_values(&self, sent: &[&Node<'_>], intact: &[Node<'_>]) -> Vec<Verdict> {
-        // A hash names no field. One that belongs to a stored value must not vouch for the new value of another field.
+    /// Compares when each value has its own hash.
+    ///
+    /// An intact value counts only if its hash is among these, because it need not be the value that the client was
+    /// shown:
+    ///
+    /// 1. Ann reads `"a"`, which hides the concurrent `"b"`.
+    /// 2. Bob removes only `"a"`, so `"b"` is the intact value.
+    /// 3. If the `"a"` in Ann's PUT were compared with `"b"`, it would count as her change, and come back.
+    fn compare_values(&self, sent: &[&Node<'_>], intact: &[Node<'_>]) -> Vec<ValueChange> {
+        // A hash does not say which field it belongs to. So the hashes of intact values are crossed off, and cannot
+        // vouch for the new value of another field. The remaining hashes are of values that are gone.
         let mut of_gone_values = self.all.clone();
         let mut confirmed = Vec::new();
         for leaf in leaves(intact) {
-            let before = of_gone_values.len();
-            for hash in self.of_leaf(leaf) {
-                if let Ok(place) = of_gone_values.binary_search(&hash) {
-                    of_gone_values.remove(place);
+            let mut is_confirmed = false;
+            for hash in self.possible_hashes(leaf) {
+                if let Ok(index) = of_gone_values.binary_search(&hash) {
+                    of_gone_values.remove(index);
+                    is_confirmed = true;
                 }
             }
-            confirmed.extend((of_gone_values.len() < before).then_some(leaf));
+            if is_confirmed {
+                confirmed.push(leaf);
+            }
         }
-        let evaluate = |leaf: &&Node<'_>| match confirmed.binary_search_by_key(&leaf.path, |seen| seen.path) {
-            Ok(place) => Verdict::of_values(confirmed[place], leaf),
-            Err(_) => Verdict::unchanged_if(self.of_leaf(leaf).any(|hash| of_gone_values.binary_search(&hash).is_ok())),
+
+        let compare_leaf = |leaf: &&Node<'_>| match confirmed.binary_search_by_key(&leaf.path, |seen| seen.path) {
+            Ok(index) => ValueChange::of_values(confirmed[index], leaf),
+            Err(_) => {
+                let was_read = self.possible_hashes(leaf).any(|hash| of_gone_values.binary_search(&hash).is_ok());
+                ValueChange::unchanged_if(was_read)
+            }
         };
-        sent.iter().map(evaluate).collect()
+        sent.iter().map(compare_leaf).collect()
     }
 
-    /// The different hashes that a sight can have for this value.
-    fn of_leaf(&self, leaf: &Node<'_>) -> impl Iterator<Item = u64> + use<> {
+    /// The one or two different hashes that a token can have for this value.
+    fn possible_hashes(&self, leaf: &Node<'_>) -> impl Iterator<Item = u64> + use<> {
         let normal = self.width.cut(hash(leaf));
-        let literal = (self.width == Width::Short).then(|| self.width.cut(literal_hash(leaf)));
+        let literal = match self.width {
+            HashWidth::Short => Some(self.width.cut(literal_hash(leaf))),
+            HashWidth::Long => None,
+        };
         std::iter::once(normal).chain(literal.filter(|literal| *literal != normal))
     }
 
     /// Decides on the values that have no intact counterpart, as far as the sums of their groups tell.
-    fn compare_groups(&self, sent: &[&Node<'_>], intact: &[Node<'_>], verdicts: &mut [Verdict]) {
-        let (groups, functions) = (self.all.len(), self.width.functions());
-        let of_intact = Vec::from_iter(functions.iter().map(|hash| sums(leaves(intact), groups, *hash)));
-        let mut members = vec![Vec::new(); groups];
-        sent.iter().enumerate().for_each(|(place, leaf)| members[group_of(leaf, groups)].push(place));
-        for (group, places) in members.iter().enumerate() {
-            let doubts = Vec::from_iter(places.iter().copied().filter(|place| verdicts[*place] == Verdict::Unknown));
-            let hashes = |places: &[usize], hash: HashFunction| Vec::from_iter(places.iter().map(|it| hash(sent[*it])));
-            // What is left of the sum without the intact values stands for those that were replaced meanwhile. If some of the
-            // values in doubt add up to that, they are unchanged, and the others are new.
-            let unchanged = functions.iter().zip(&of_intact).find_map(|(hash, of_intact)| {
-                self.subset_with_sum(&hashes(&doubts, *hash), self.all[group].wrapping_sub(of_intact[group]))
+    fn compare_groups(&self, sent: &[&Node<'_>], intact: &[Node<'_>], changes: &mut [ValueChange]) {
+        let group_count = self.all.len();
+        let functions = self.width.functions();
+        let intact_sums = Vec::from_iter(functions.iter().map(|hash| sums(leaves(intact), group_count, *hash)));
+
+        // For each group, the indexes of its values in `sent`.
+        let mut groups = vec![Vec::new(); group_count];
+        for (index, leaf) in sent.iter().enumerate() {
+            groups[group_of(leaf, group_count)].push(index);
+        }
+        let hashes_of =
+            |indexes: &[usize], hash: HashFunction| Vec::from_iter(indexes.iter().map(|index| hash(sent[*index])));
+
+        for (group, members) in groups.iter().enumerate() {
+            let seen_sum = self.all[group];
+            let undecided =
+                Vec::from_iter(members.iter().copied().filter(|index| changes[*index] == ValueChange::Unknown));
+
+            // Without the intact values, the sum stands for the values that were replaced meanwhile. If some of the
+            // undecided values add up to that, they are unchanged, and the others are new.
+            let unchanged = functions.iter().zip(&intact_sums).find_map(|(hash, intact_sums)| {
+                let sum_of_replaced = seen_sum.wrapping_sub(intact_sums[group]);
+                self.subset_with_sum(&hashes_of(&undecided, *hash), sum_of_replaced)
             });
-            let is_as_seen = |hash: &HashFunction| self.adds_up(hashes(places, *hash).into_iter(), self.all[group]);
             if let Some(unchanged) = unchanged {
-                for (member, place) in doubts.iter().enumerate() {
-                    verdicts[*place] = Verdict::unchanged_if(unchanged.has(member));
+                for (position, index) in undecided.iter().enumerate() {
+                    changes[*index] = ValueChange::unchanged_if(unchanged.has(position));
                 }
-            } else if functions.iter().any(is_as_seen) {
-                // The intact values are not those that the client was shown, as in `compare_values`. Only the sum is left.
-                places.iter().for_each(|place| verdicts[*place] = Verdict::Unchanged);
+                continue;
+            }
+
+            // The intact values may not be those that the client was shown (see `compare_values`). The sum can still
+            // show that the client has changed nothing in the group.
+            let is_as_seen = functions.iter().any(|hash| self.adds_up(hashes_of(members, *hash).into_iter(), seen_sum));
+            if is_as_seen {
+                for index in members {
+                    changes[*index] = ValueChange::Unchanged;
+                }
             }
         }
     }
 
+    /// Finds some of these hashes that add up to the sum. It tries none, then all, then every combination of the first
+    /// few.
     fn subset_with_sum(&self, hashes: &[u64], sum: u64) -> Option<Subset> {
-        let further = (1..1 << hashes.len().min(DOUBTS_MAX)).map(Subset::Bits);
-        [Subset::Bits(0), Subset::All].into_iter().chain(further).find(|subset| {
-            let chosen = hashes.iter().enumerate().filter(|(member, _)| subset.has(*member));
+        let combinations = 1 << hashes.len().min(DOUBTS_MAX);
+        let mut candidates = [Subset::Bits(0), Subset::All].into_iter().chain((1..combinations).map(Subset::Bits));
+
+        candidates.find(|subset| {
+            let chosen = hashes.iter().enumerate().filter(|(position, _)| subset.has(*position));
             self.adds_up(chosen.map(|(_, hash)| *hash), sum)
         })
     }
 
     fn adds_up(&self, hashes: impl Iterator<Item = u64>, sum: u64) -> bool {
-        self.width.cut(hashes.fold(sum, u64::wrapping_sub)) == 0
+        let difference = hashes.fold(sum, u64::wrapping_sub);
+        self.width.cut(difference) == 0
     }
 }
 
-/// Some of the values in doubt.
+/// Some of the undecided values of a group.
 #[derive(Clone, Copy, Debug)]
 enum Subset {
     All,
@@ -262,10 +338,10 @@ enum Subset {
 }
 
 impl Subset {
-    fn has(self, member: usize) -> bool {
+    fn has(self, position: usize) -> bool {
         match self {
             Self::All => true,
-            Self::Bits(bits) => member < DOUBTS_MAX && bits >> member & 1 == 1,
+            Self::Bits(bits) => position < DOUBTS_MAX && (bits >> position) & 1 == 1,
         }
     }
 }

@@ -1,0 +1,113 @@
+//! Maintains the marks of a document at the end of each write, from cluster version 8 on.
+//!
+//! A removed entry simply disappears, so a concurrent write cannot tell what has happened to it. A *mark* is a small
+//! entry that records the facts that such a write needs:
+//!
+//! - [`Kind::ObjectRemoved`]: a write has removed the whole object at this path.
+//! - [`Kind::FieldRemoved`]: the last write that has removed any field.
+//! - [`Kind::PartialPut`]: a PUT has written only the values that its client had changed. `save.rs` adds it.
+//! - [`Kind::Overruled`]: a PUT has decided against a concurrent value. `save.rs` adds this one too.
+
+use std::cmp::Reverse;
+
+use super::Draft;
+use crate::Dot;
+use crate::document::entries::{self, Entry, Kind};
+use crate::document::{Action, path};
+
+/// How many marks of removed objects a document keeps. Without its mark, a removal can still be detected by the
+/// object's own entry being gone.
+const REMOVAL_MARKS_MAX: usize = 16;
+
+impl<'a> Draft<'a> {
+    /// Removes the marks of overruled values that are gone.
+    pub(super) fn forget_overruled(&mut self) {
+        for mark in self.held.iter().filter(|entry| entry.kind == Kind::Overruled) {
+            let has_value = self.current_at(mark.path).any(|value| value.kind.is_value() && mark.overrules(&value));
+            if !has_value {
+                self.discard(mark);
+            }
+        }
+    }
+
+    /// Marks the outermost objects that the write removes. A write with a context may leave unseen members in them.
+    pub(super) fn mark_removed_objects(&mut self) {
+        let mut objects = if self.deletes_absent_writes() {
+            let whole_document: &[u8] = &[];
+            vec![whole_document]
+        } else {
+            path::enclosing(self.removed_fields().map(|entry| entry.path))
+        };
+        objects.retain(|object| self.edit.action.removes_object(object));
+        objects.dedup_by(|inner, outer| inner.starts_with(outer));
+        objects.truncate(REMOVAL_MARKS_MAX);
+
+        self.discard_old_removal_marks(&objects);
+        for object in objects {
+            self.add(object, Kind::ObjectRemoved, &[]);
+        }
+    }
+
+    /// Discards the marks of earlier removals that are no longer needed, or that have no room beside the new ones.
+    fn discard_old_removal_marks(&mut self, newly_removed: &[&[u8]]) {
+        let mut latest_first = Vec::from_iter(self.held.iter().filter(|entry| entry.kind == Kind::ObjectRemoved));
+        latest_first.sort_by_key(|mark| Reverse(mark.rank()));
+
+        for (index, mark) in latest_first.into_iter().enumerate() {
+            let is_surplus = newly_removed.len() + index >= REMOVAL_MARKS_MAX;
+
+            // A mark is needed for as long as its object has any member left:
+            // 1. Bob removes an object, and a concurrent patch keeps one member alive.
+            // 2. Ann sends a PUT with an older context.
+            // 3. Without the mark, the object would look whole, and only the member that she changed would be written.
+            let is_spent = self.author.is_stable(mark) && !entries::has_field(self.held, mark.path, |_| true);
+
+            let is_removed_again = newly_removed.iter().any(|object| mark.path.starts_with(object));
+            if is_surplus || is_spent || is_removed_again {
+                self.discard(mark);
+            }
+        }
+    }
+
+    /// Whether the write is a delete whose context covers writes that have yet to arrive.
+    ///
+    /// It removes those writes too, so it marks the whole document as removed even if nothing is stored here. Otherwise
+    /// the one member that a concurrent PUT has changed would be shown alone (D5).
+    fn deletes_absent_writes(&self) -> bool {
+        self.is_behind && !self.has_spared() && matches!(self.edit.action, Action::Delete)
+    }
+
+    /// If the write has removed a field without replacing it, moves the [`Kind::FieldRemoved`] mark to this write.
+    /// `all` has the sorted entries after the write.
+    pub(super) fn mark_removed_field(&self, all: &mut Vec<Entry<'_>>) {
+        let is_current = |entry: &Entry<'_>| entry.dot == self.author.dot || self.life.has(entry);
+        let has_lost_field = self.removed_fields().any(|field| !entries::has_field(all, field.path, is_current));
+        if !has_lost_field {
+            return;
+        }
+
+        all.retain(|entry| entry.kind != Kind::FieldRemoved);
+
+        let mark = Entry { path: &[], kind: Kind::FieldRemoved, dot: self.author.dot, data: &[] };
+        let index = all.partition_point(|entry| *entry < mark);
+        all.insert(index, mark);
+    }
+
+    /// The unexpired fields that the write has removed or replaced so far.
+    fn removed_fields(&self) -> impl Iterator<Item = Entry<'a>> {
+        let removed = self.held.iter().zip(&self.kept).filter(|(_, kept)| !**kept).map(|(entry, _)| *entry);
+        removed.filter(|entry| self.life.shows(entry))
+    }
+}
+
+/// Drops the marks of the partial PUTs of which no field is left among these sorted entries.
+pub(super) fn drop_spent_partial_put_marks(all: &mut Vec<Entry<'_>>) {
+    let has_marks = entries::at(all, &[]).iter().any(|entry| entry.kind == Kind::PartialPut);
+    if !has_marks {
+        return;
+    }
+
+    let mut field_dots: Vec<Dot> = all.iter().filter(|entry| entry.kind.is_field()).map(|entry| entry.dot).collect();
+    field_dots.sort_unstable();
+    all.retain(|entry| entry.kind != Kind::PartialPut || field_dots.binary_search(&entry.dot).is_ok());
+}
