@@ -1,4 +1,7 @@
-//! Tables and lists of tables are archives of the crate `sfa`: named sections, a table of contents, and a trailer.
+//! Finds the sections of a format 1 file.
+//!
+//! Tables and lists of tables are archives of the crate `sfa`. An archive has named sections, then a table of contents
+//! that says where each section is, and last a trailer with the offset and the checksum of the table of contents.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,30 +13,49 @@ use crate::input::{Input, InputFile};
 
 const TRAILER_BYTES: usize = 38;
 /// The table of contents and the trailer are within this many bytes of the end. A file has about a dozen sections.
-const END_BYTES_MAX: u64 = 4_096;
+const TAIL_BYTES_MAX: u64 = 4_096;
 
-/// The place of each section in its file.
+/// The byte range of each section in its file, by the name of the section.
 pub(crate) type Sections = BTreeMap<String, Range<u64>>;
 
-/// Reads the table of contents. A damaged one has no sections.
+/// Reads the table of contents. Returns no sections if it is damaged.
 pub(crate) fn sections(file: &InputFile) -> Result<Sections, ReadError> {
-    let start = file.len.saturating_sub(END_BYTES_MAX);
-    Ok(file.read(start, file.len - start)?.and_then(|end| decode(&end, start)).unwrap_or_default())
+    let tail_offset = file.len.saturating_sub(TAIL_BYTES_MAX);
+    let tail = file.read(tail_offset, file.len - tail_offset)?;
+
+    let sections = tail.and_then(|tail| decode(&tail, tail_offset));
+    Ok(sections.unwrap_or_default())
 }
 
-/// `end` has the bytes of the file from `start` on.
-pub(crate) fn decode(end: &[u8], start: u64) -> Option<Sections> {
-    let (before, trailer) = end.split_last_chunk::<TRAILER_BYTES>()?;
-    let (mut contents, mut trailer) = (Input(before), Input(trailer));
-    trailer.magic(b"SFA!\x01\0")?;
+/// Decodes the table of contents from `tail`, which has the bytes of the file from `tail_offset` on. Returns `None` if
+/// it is damaged.
+pub(crate) fn decode(tail: &[u8], tail_offset: u64) -> Option<Sections> {
+    let (before_trailer, trailer) = tail.split_last_chunk::<TRAILER_BYTES>()?;
+
+    let mut trailer = Input(trailer);
+    trailer.expect_magic(b"SFA!\x01\0")?;
     let checksum = trailer.checksum()?;
-    contents.take(trailer.number(8)?.checked_sub(start)?)?;
-    (xxh3_128(contents.0) == checksum).then_some(())?;
-    contents.magic(b"TOC!")?;
-    (0..contents.number(4)?).map(|_| section(&mut contents)).collect()
+    let contents_offset = trailer.number(8)?;
+
+    // Skip the part of the tail that still belongs to the sections.
+    let mut contents = Input(before_trailer);
+    contents.take(contents_offset.checked_sub(tail_offset)?)?;
+    if xxh3_128(contents.0) != checksum {
+        return None;
+    }
+
+    contents.expect_magic(b"TOC!")?;
+    let section_count = contents.number(4)?;
+    (0..section_count).map(|_| decode_entry(&mut contents)).collect()
 }
 
-fn section(input: &mut Input) -> Option<(String, Range<u64>)> {
-    let (offset, len, name_len) = (input.number(8)?, input.number(8)?, input.number(2)?);
-    Some((String::from_utf8_lossy(input.take(name_len)?).into(), offset..offset.checked_add(len)?))
+/// Decodes the name and the byte range of one section.
+fn decode_entry(input: &mut Input) -> Option<(String, Range<u64>)> {
+    let offset = input.number(8)?;
+    let len = input.number(8)?;
+    let name_len = input.number(2)?;
+    let name = String::from_utf8_lossy(input.take(name_len)?);
+
+    let end = offset.checked_add(len)?;
+    Some((name.into(), offset..end))
 }

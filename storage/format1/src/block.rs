@@ -1,4 +1,8 @@
-//! A block of a table: a header with two checksums, then entries, an end mark and a trailer, plain or compressed.
+//! Decodes the blocks of which a format 1 table consists.
+//!
+//! A block is a header followed by its content, which is stored plain or compressed with LZ4. The header has two
+//! checksums: one of itself, and one of the stored content. The content is a list of entries, an end mark and a
+//! trailer. An entry is a version of a row, a field of the table's summary or, in the index, the offset of a block.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
@@ -8,9 +12,18 @@ use crate::{ReadError, Version};
 
 const HEADER_BYTES: u64 = 33;
 const TRAILER_BYTES: usize = 31;
-/// A block has 4 KiB of rows and one more, whose value has at most 64 MiB.
+/// A block has 4 KiB of rows and one more row, whose value is at most 64 MiB long.
 const CONTENT_BYTES_MAX: u64 = 65 << 20;
+/// The kind that the header states for a block of rows.
+const KIND_ROWS: u64 = 0;
+
+// The first byte of an entry.
+const TAG_VALUE: u64 = 0;
+const TAG_REMOVAL: u64 = 1;
 const END_MARK: u64 = 255;
+
+/// The first byte of LZ4 data has the number of literals in its upper four bits, and there is at least one literal.
+const LZ4_FIRST_BYTE_MIN: u8 = 16;
 
 /// A block whose checksums match.
 pub(crate) struct Block {
@@ -21,81 +34,116 @@ pub(crate) struct Block {
     content: Bytes,
 }
 
-struct Header {
+struct BlockHeader {
     kind: u64,
+    /// The checksum of the content as it is stored.
     checksum: u128,
     stored_bytes: u64,
+    /// The length of the content after decompression.
     content_bytes: u64,
 }
 
-impl Header {
+impl BlockHeader {
+    /// Returns `None` if the header is damaged.
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (covered, own_checksum) = bytes.split_last_chunk()?;
-        let mut input = Input(covered);
-        input.magic(b"LSM\x03")?;
-        let (kind, checksum) = (input.number(1)?, input.checksum()?);
-        let (stored_bytes, content_bytes) = (input.number(4)?, input.number(4)?);
-        let is_intact = xxh3_128(covered) as u32 == u32::from_le_bytes(*own_checksum);
-        let fits = stored_bytes.max(content_bytes) <= CONTENT_BYTES_MAX;
-        (is_intact && fits).then_some(Self { kind, checksum, stored_bytes, content_bytes })
+        let (fields, header_checksum) = bytes.split_last_chunk()?;
+
+        let mut input = Input(fields);
+        input.expect_magic(b"LSM\x03")?;
+        let kind = input.number(1)?;
+        let checksum = input.checksum()?;
+        let stored_bytes = input.number(4)?;
+        let content_bytes = input.number(4)?;
+
+        if xxh3_128(fields) as u32 != u32::from_le_bytes(*header_checksum) {
+            return None;
+        }
+        if stored_bytes.max(content_bytes) > CONTENT_BYTES_MAX {
+            return None;
+        }
+        Some(Self { kind, checksum, stored_bytes, content_bytes })
     }
 
-    /// The summary of a table names its compression, but may be damaged. The first byte tells it too: that of an entry
-    /// is below 16, and that of LZ4 has the number of literals, at least one, in its upper half.
-    fn content(&self, stored: Vec<u8>) -> Option<Vec<u8>> {
-        (xxh3_128(&stored) == self.checksum).then_some(())?;
-        if *stored.first()? < 16 {
-            Some(stored)
-        } else {
-            lz4_flex::block::decompress(&stored, self.content_bytes as usize).ok()
+    /// Verifies the bytes that follow the header, and decompresses them. Returns `None` if they are damaged.
+    fn unpack(&self, stored: Vec<u8>) -> Option<Vec<u8>> {
+        if xxh3_128(&stored) != self.checksum {
+            return None;
         }
+
+        // The table's summary says whether blocks are compressed, but the summary may be damaged. The first byte shows
+        // it too, because the tag of an entry is lower than any byte with which LZ4 data begins.
+        let is_plain = *stored.first()? < LZ4_FIRST_BYTE_MIN;
+        if is_plain {
+            return Some(stored);
+        }
+        lz4_flex::block::decompress(&stored, self.content_bytes as usize).ok()
     }
 }
 
 impl Block {
     /// Returns `None` if the block is damaged.
     pub(crate) fn read(file: &InputFile, offset: u64) -> Result<Option<Self>, ReadError> {
-        let Some(header) = file.read(offset, HEADER_BYTES)?.as_deref().and_then(Header::decode) else {
-            return Ok(None);
-        };
+        let Some(header) = file.read(offset, HEADER_BYTES)? else { return Ok(None) };
+        let Some(header) = BlockHeader::decode(&header) else { return Ok(None) };
+
         let start = offset + HEADER_BYTES;
-        let content = file.read(start, header.stored_bytes)?.and_then(|stored| header.content(stored));
-        let (has_rows, end) = (header.kind == 0, start + header.stored_bytes);
-        Ok(content.map(|content| Self { has_rows, end, content: content.into() }))
+        let Some(stored) = file.read(start, header.stored_bytes)? else { return Ok(None) };
+        let Some(content) = header.unpack(stored) else { return Ok(None) };
+
+        let has_rows = header.kind == KIND_ROWS;
+        let end = start + header.stored_bytes;
+        Ok(Some(Self { has_rows, end, content: content.into() }))
     }
 
-    /// The entries of a block of rows, or of a summary. Every so many have a whole key. The others share a prefix with
-    /// the last whole one.
+    /// Decodes the entries of a block of rows, or of a summary. Returns `None` if they are invalid.
+    ///
+    /// Keys are prefix-compressed. One entry in every `restart_interval` has a whole key. Each of the others has the
+    /// length of the prefix that it shares with the last whole key, and then the rest of its key.
     pub(crate) fn versions(&self) -> Option<Vec<Version>> {
-        let interval = usize::from(self.content.last_chunk::<TRAILER_BYTES>()?[0]);
-        let (mut input, mut versions, mut whole) = (Input(&self.content), Vec::new(), &[][..]);
+        let trailer = self.content.last_chunk::<TRAILER_BYTES>()?;
+        let restart_interval = usize::from(trailer[0]);
+
+        let mut input = Input(&self.content);
+        let mut versions = Vec::new();
+        let mut last_whole_key: &[u8] = &[];
         loop {
             let has_value = match input.number(1)? {
-                0 => true,
-                1 => false,
+                TAG_VALUE => true,
+                TAG_REMOVAL => false,
                 END_MARK => return Some(versions),
                 _ => return None,
             };
             let sequence = input.varint()?;
-            let key = if versions.len().checked_rem(interval)? == 0 {
-                whole = input.counted()?;
-                whole.to_vec()
+
+            let has_whole_key = versions.len().checked_rem(restart_interval)? == 0;
+            let key = if has_whole_key {
+                last_whole_key = input.length_prefixed()?;
+                last_whole_key.to_vec()
             } else {
-                [Input(whole).take(input.varint()?)?, input.counted()?].concat()
+                let prefix_len = input.varint()?;
+                let prefix = Input(last_whole_key).take(prefix_len)?;
+                let rest = input.length_prefixed()?;
+                [prefix, rest].concat()
             };
-            // A copy, because a slice would keep the whole block in memory.
-            let value = if has_value { Some(Bytes::copy_from_slice(input.counted()?)) } else { None };
+
+            // The value is copied, because a slice would keep the whole block in memory.
+            let value = if has_value { Some(Bytes::copy_from_slice(input.length_prefixed()?)) } else { None };
             versions.push(Version { key: key.into(), sequence, value });
         }
     }
 
-    /// The first offset after `offset` in a block of the index.
+    /// Searches this block of the index for the first block of rows that begins after `offset`, and returns its offset.
     pub(crate) fn offset_after(&self, offset: u64) -> Option<u64> {
         let mut input = Input(&self.content);
+
         while input.number(1)? != END_MARK {
-            let (found, _len, _sequence, _key) = (input.varint()?, input.varint()?, input.varint()?, input.counted()?);
-            if found > offset {
-                return Some(found);
+            let block_offset = input.varint()?;
+            let _block_len = input.varint()?;
+            let _sequence = input.varint()?;
+            let _key = input.length_prefixed()?;
+
+            if block_offset > offset {
+                return Some(block_offset);
             }
         }
         None

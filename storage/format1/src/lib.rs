@@ -1,15 +1,20 @@
-//! Reads a storage engine of format 1: a commit log, and for each keyspace the tables of `lsm-tree` 3.1.
-//! `docs/internals/formats.md` describes the files.
+//! Reads the files that the storage engine of Rondo's first release wrote ("format 1"). A node that starts on such a
+//! directory uses this crate to copy its rows into the present engine.
 //!
+//! Format 1 has a commit log, and for each keyspace a tree of tables written by the library `lsm-tree` 3.1.
+//! `docs/internals/formats.md` describes the files. The library itself is not used, because it removes files when it
+//! opens a tree, ends a scan at the first damage, and has 30,000 lines to compile.
+//!
+//! Start reading at [`OldEngine`]. It finds the tables of each keyspace (`tree.rs`) and reads the commit log
+//! (`log.rs`). [`Rows`] then merges the tables (`table.rs`, `block.rs`) with the log.
+//!
+//! # Invariants
 //! - **W1** No file is written, so the release that wrote them can still open them.
-//! - **W2** Of intact files, the rows are those which that release reads, also after it was killed.
+//! - **W2** If the files are intact, this crate reads the same rows as that release, also after it was killed.
 //! - **W3** Damage costs only the block or record that has it, as long as the next one can be found. It is always
-//!   reported by [`OldEngine::damage`]. An error of the disk is no damage, but a [`ReadError`].
+//!   reported by [`OldEngine::damage`]. An error of the disk is not damage, but a [`ReadError`].
 //! - **W4** Memory holds one segment of the log, the keys that were in the memtables, and one block of each table that
 //!   spans the current key.
-//!
-//! The library itself is not used. It removes files when it opens a tree, ends a scan at the first damage, and has
-//! 30,000 lines to compile.
 
 mod archive;
 mod block;
@@ -30,14 +35,14 @@ use log::Log;
 pub use rows::Rows;
 use table::Table;
 
-/// The keyspaces that can be read. The names are not among them, because they follow from the objects.
+/// The keyspaces that can be read. The keyspace `names` is not among them, because it is rebuilt from the objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keyspace {
     /// Row key → envelope.
     Objects,
     /// Target ‖ row key → hint.
     Hints,
-    /// Records of the node.
+    /// The node's own metadata.
     Meta,
 }
 
@@ -52,6 +57,7 @@ pub struct ReadError {
 }
 
 impl ReadError {
+    /// Returns a function for `map_err` that adds the path to an I/O error.
     fn at(path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self { path: path.into(), source }
     }
@@ -65,7 +71,7 @@ struct Version {
     value: Option<Bytes>,
 }
 
-/// The first damage that was found.
+/// A description of the first damage that was found. Later damage is not recorded.
 #[derive(Default)]
 struct Damage(OnceCell<String>);
 
@@ -75,11 +81,12 @@ impl Damage {
     }
 }
 
-/// An engine of format 1. No process may write to it meanwhile.
+/// An engine of format 1, opened for reading. No process may write to its directory meanwhile.
 pub struct OldEngine {
-    /// By keyspace, in the order of their first keys.
+    /// The tables of each keyspace, in the order of their first keys.
     tables: [Vec<Table>; 3],
     log: Log,
+    /// The size of the tables of the keyspace `names`, which are not read.
     names_bytes: u64,
     damage: Damage,
 }
@@ -88,17 +95,25 @@ impl OldEngine {
     /// Returns true if the engine in `dir` has format 1, even if its file `FORMAT` was lost or not yet written.
     pub fn is_in(dir: &Path) -> Result<bool, ReadError> {
         let has = |name| dir.join(name).try_exists().map_err(ReadError::at(dir));
-        Ok(has("FORMAT")? || (has("objects")? && !has("tables")?))
+        if has("FORMAT")? {
+            return Ok(true);
+        }
+
+        // Format 1 has a directory for each keyspace, whereas the present format has one for all tables.
+        Ok(has("objects")? && !has("tables")?)
     }
 
     /// Reads the lists of tables and the commit log.
     pub fn open(dir: &Path) -> Result<Self, ReadError> {
         let damage = Damage::default();
-        let tree = |name| tree::tables(&dir.join(name), &damage);
-        let tables = [tree("objects")?, tree("hints")?, tree("meta")?];
-        let flushed = tables.each_ref().map(|tables| tables.iter().map(Table::last_sequence).max().unwrap_or(0));
+        let open_tables = |keyspace| tree::open_tables(&dir.join(keyspace), &damage);
+        let tables = [open_tables("objects")?, open_tables("hints")?, open_tables("meta")?];
+
+        let flushed = tables.each_ref().map(|tables| highest_sequence(tables));
         let log = Log::read(&dir.join("log"), flushed, &damage)?;
-        Ok(Self { tables, log, names_bytes: tree::bytes(&dir.join("names"))?, damage })
+
+        let names_bytes = tree::table_bytes(&dir.join("names"))?;
+        Ok(Self { tables, log, names_bytes, damage })
     }
 
     /// The rows whose keys are greater than `after`, in order.
@@ -113,16 +128,24 @@ impl OldEngine {
 
     /// The size of all tables, and of the rows that only the log has.
     pub fn bytes(&self) -> u64 {
-        self.tables.iter().flatten().map(|table| table.bytes).sum::<u64>() + self.names_bytes + self.log.bytes()
+        let table_bytes: u64 = self.tables.iter().flatten().map(|table| table.bytes).sum();
+        table_bytes + self.names_bytes + self.log.bytes()
     }
 
-    /// A number that changes if the release of this format opens the engine again, because it then begins a segment.
+    /// A number that changes if the first release opens the engine again, because that begins a new log segment. An
+    /// interrupted migration continues only if the number is still the same.
     pub fn fingerprint(&self) -> u64 {
-        xxh3_64([self.log.last_segment, self.last_sequence(), self.bytes()].map(u64::to_le_bytes).as_flattened())
+        let numbers = [self.log.last_segment, self.last_sequence(), self.bytes()];
+        xxh3_64(numbers.map(u64::to_le_bytes).as_flattened())
     }
 
     /// The first damage in what was read so far. Rows may then be missing, or have an older value.
     pub fn damage(&self) -> Option<&str> {
         self.damage.0.get().map(String::as_str)
     }
+}
+
+/// The highest sequence number in these tables, or 0 if there are none.
+fn highest_sequence(tables: &[Table]) -> u64 {
+    tables.iter().map(Table::last_sequence).max().unwrap_or(0)
 }

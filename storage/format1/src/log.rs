@@ -1,7 +1,13 @@
-//! The commit log: the writes that are in no table yet.
+//! Reads the commit log of format 1, which has the writes that are in no table yet.
 //!
-//! A segment says where the one before it ends, and a record says how much of its segment was on disk before it. A gap
-//! before such a place is damage. Any other gap is a write that was cut short and never acknowledged: the log ends there.
+//! The log is a series of numbered files, the *segments*. A segment has a header and then *records*. Each record holds
+//! batches of writes under one checksum, and each batch has a sequence number.
+//!
+//! Bytes that are no valid record are either damage or a write that a crash cut short. To tell these apart, the reader
+//! works out how much of a segment was durable. The header of the next segment says where this one ends. Failing that,
+//! each record says how much of its segment was on disk when it was written. Invalid bytes in the durable part are
+//! damage, and the records after them are still read. Invalid bytes beyond it are a write that was never acknowledged,
+//! so the log ends there.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -15,18 +21,25 @@ use crate::input::{Input, InputFile, ids_in};
 use crate::rows::Source;
 use crate::{Damage, Keyspace, ReadError, Version};
 
-const HEADER_BYTES: u64 = 48;
+const SEGMENT_HEADER_BYTES: u64 = 48;
+/// The offset of the first record in a segment.
 const RECORDS_START: u64 = 4_096;
-/// By their numbers in the log. The second one has the names.
+const RECORD_MAGIC: &[u8] = b"RREC";
+/// The length of the three numbers between the checksum of a record and its batches.
+const RECORD_FIELDS_BYTES: u64 = 24;
+/// The keyspaces by their numbers in the log. Number 1 is the keyspace `names`, which is not read.
 const KEYSPACES: [Option<Keyspace>; 4] = [Some(Keyspace::Objects), None, Some(Keyspace::Hints), Some(Keyspace::Meta)];
 
+/// An index in memory of the writes that only the log has.
 pub(crate) struct Log {
     dir: PathBuf,
-    /// By keyspace: its tables have all writes up to this sequence number.
+    /// For each keyspace, the sequence number up to which its tables have all writes.
     flushed: [u64; 3],
-    /// By keyspace: the last write of each key.
+    /// For each keyspace, the last write of each key.
     writes: [BTreeMap<Box<[u8]>, LoggedWrite>; 3],
+    /// The highest sequence number in the log or the tables.
     pub(crate) last_sequence: u64,
+    /// The id of the newest segment, or 0 if there is none.
     pub(crate) last_segment: u64,
 }
 
@@ -34,92 +47,144 @@ pub(crate) struct Log {
 struct LoggedWrite {
     sequence: u64,
     segment: u64,
+    /// The offset of the value in the segment.
     offset: u64,
-    /// `None` for a removal.
+    /// The length of the value, or `None` for a removal.
     len: Option<u32>,
 }
 
 impl Log {
+    /// Reads all segments in `dir`, and keeps the writes that are newer than `flushed`.
     pub(crate) fn read(dir: &Path, flushed: [u64; 3], damage: &Damage) -> Result<Self, ReadError> {
         let ids = ids_in(dir, |name| u64::from_str_radix(name.strip_suffix(".log")?, 16).ok())?;
-        let (last_sequence, last_segment) = (flushed.into_iter().fold(0, u64::max), ids.last().map_or(0, |id| *id));
-        if (ids.is_empty() && last_sequence > 0) || ids.windows(2).any(|pair| pair[0] + 1 != pair[1]) {
+        let last_sequence = flushed.into_iter().fold(0, u64::max);
+        let last_segment = ids.last().copied().unwrap_or(0);
+
+        let has_tables_but_no_log = ids.is_empty() && last_sequence > 0;
+        let skips_an_id = ids.windows(2).any(|pair| pair[0] + 1 != pair[1]);
+        if has_tables_but_no_log || skips_an_id {
             damage.note(dir, "a segment is missing");
         }
+
         let mut log = Self { dir: dir.into(), flushed, writes: Default::default(), last_sequence, last_segment };
-        ids.into_iter().try_for_each(|id| log.read_segment(id, damage))?;
+        for id in ids {
+            log.read_segment(id, damage)?;
+        }
         Ok(log)
     }
 
+    /// Returns the last write of each key, in key order. Each value is read from the disk when its turn comes.
     pub(crate) fn versions(&self, keyspace: Keyspace) -> Source<'_> {
-        Box::new(self.writes[keyspace as usize].iter().map(|(key, write)| {
-            Ok(Version { key: Bytes::copy_from_slice(key), sequence: write.sequence, value: self.value(write)? })
-        }))
+        let versions = self.writes[keyspace as usize].iter().map(|(key, write)| {
+            let value = self.read_value(write)?;
+            Ok(Version { key: Bytes::copy_from_slice(key), sequence: write.sequence, value })
+        });
+        Box::new(versions)
     }
 
     /// The size of the keys and values.
     pub(crate) fn bytes(&self) -> u64 {
-        self.writes.iter().flatten().map(|(key, write)| key.len() as u64 + write.len.map_or(0, u64::from)).sum()
+        let writes = self.writes.iter().flatten();
+        writes.map(|(key, write)| key.len() as u64 + write.len.map_or(0, u64::from)).sum()
     }
 
-    fn value(&self, write: &LoggedWrite) -> Result<Option<Bytes>, ReadError> {
+    /// Returns `None` for a removal.
+    fn read_value(&self, write: &LoggedWrite) -> Result<Option<Bytes>, ReadError> {
         let Some(len) = write.len else { return Ok(None) };
-        let (path, mut value) = (self.path(write.segment), vec![0; len as usize]);
-        File::open(&path)
-            .and_then(|file| file.read_exact_at(&mut value, write.offset))
-            .map_err(ReadError::at(&path))?;
+
+        let path = self.segment_path(write.segment);
+        let file = File::open(&path).map_err(ReadError::at(&path))?;
+
+        let mut value = vec![0; len as usize];
+        file.read_exact_at(&mut value, write.offset).map_err(ReadError::at(&path))?;
         Ok(Some(value.into()))
     }
 
-    fn path(&self, id: u64) -> PathBuf {
+    fn segment_path(&self, id: u64) -> PathBuf {
         self.dir.join(format!("{id:016x}.log"))
     }
 
-    fn header(&self, id: u64) -> Result<Option<Header>, ReadError> {
-        let Some(file) = InputFile::open(&self.path(id))? else { return Ok(None) };
-        Ok(file.read(0, HEADER_BYTES)?.and_then(|bytes| Header::decode(&bytes, id)))
+    /// Returns `None` if the segment is missing or its header is damaged.
+    fn read_header(&self, id: u64) -> Result<Option<SegmentHeader>, ReadError> {
+        let Some(file) = InputFile::open(&self.segment_path(id))? else { return Ok(None) };
+        let bytes = file.read(0, SEGMENT_HEADER_BYTES)?;
+        Ok(bytes.and_then(|bytes| SegmentHeader::decode(&bytes, id)))
     }
 
     fn read_segment(&mut self, id: u64, damage: &Damage) -> Result<(), ReadError> {
-        let path = self.path(id);
-        match self.header(id)? {
-            Some(header) => self.last_sequence = self.last_sequence.max(header.floor),
+        let path = self.segment_path(id);
+        match self.read_header(id)? {
+            Some(header) => self.last_sequence = self.last_sequence.max(header.sequence_before),
             None => damage.note(&path, "the header is damaged"),
         }
-        let declared_end = self.header(id.wrapping_add(1))?.map(|next| next.previous_end);
-        let mut bytes = fs::read(&path).map_err(ReadError::at(&path))?;
-        bytes.truncate(declared_end.map_or(usize::MAX, |end| end as usize));
-        let durable = declared_end.or_else(|| records(&bytes, id).map(|record| record.durable_to).max()).unwrap_or(0);
-        let damaged = |at| damage.note(&path, &format!("the record at byte {at} is damaged"));
-        let mut end = RECORDS_START;
-        for record in records(&bytes, id) {
-            if record.start > end && end >= durable {
-                break;
+
+        let next_header = self.read_header(id.wrapping_add(1))?;
+        let mut segment = fs::read(&path).map_err(ReadError::at(&path))?;
+
+        let durable_end = match next_header {
+            Some(next) => {
+                segment.truncate(next.previous_end as usize);
+                next.previous_end
             }
-            if self.replay(&record, id).is_none() || record.start > end {
-                damaged(end);
-            }
-            end = record.end;
-        }
-        if end < durable {
-            damaged(end);
-        }
+            None => records(&segment, id).map(|record| record.durable_to).max().unwrap_or(0),
+        };
+
+        self.replay_segment(&segment, id, durable_end, damage);
         Ok(())
     }
 
-    fn replay(&mut self, record: &Record, segment: u64) -> Option<()> {
+    /// Replays the records of a segment whose bytes before `durable_end` were on disk.
+    fn replay_segment(&mut self, segment: &[u8], id: u64, durable_end: u64, damage: &Damage) {
+        let path = self.segment_path(id);
+        let note_damage = |at| damage.note(&path, &format!("the record at byte {at} is damaged"));
+
+        let mut expected_start = RECORDS_START;
+        for record in records(segment, id) {
+            let follows_invalid_bytes = record.start > expected_start;
+
+            // Beyond the durable part, invalid bytes are a write that was cut short, and the log ends before them.
+            if follows_invalid_bytes && expected_start >= durable_end {
+                break;
+            }
+
+            let is_malformed = self.replay_record(&record, id).is_none();
+            if is_malformed || follows_invalid_bytes {
+                note_damage(expected_start);
+            }
+            expected_start = record.end;
+        }
+
+        // The last records of the durable part are missing.
+        if expected_start < durable_end {
+            note_damage(expected_start);
+        }
+    }
+
+    /// Notes the writes of a record. Returns `None` if it is malformed. The writes before that point still count.
+    fn replay_record(&mut self, record: &Record, segment: u64) -> Option<()> {
         let mut input = Input(record.batches);
+
         while !input.0.is_empty() {
             let sequence = input.number(8)?;
             self.last_sequence = self.last_sequence.max(sequence);
-            for _write in 0..input.number(4)? {
-                let (keyspace, is_set) = (*KEYSPACES.get(input.number(1)? as usize)?, input.number(1)? == 1);
-                let (key_len, len) = (input.number(2)?, input.number(4)?);
-                let (key, offset) = (input.take(key_len)?, record.end - input.0.len() as u64);
-                input.take(len)?;
-                if let Some(keyspace) = keyspace.filter(|&keyspace| sequence > self.flushed[keyspace as usize]) {
-                    let write = LoggedWrite { sequence, segment, offset, len: is_set.then_some(len as u32) };
-                    self.writes[keyspace as usize].insert(key.into(), write);
+
+            let write_count = input.number(4)?;
+            for _write in 0..write_count {
+                let keyspace = *KEYSPACES.get(input.number(1)? as usize)?;
+                let has_value = input.number(1)? == 1;
+                let key_len = input.number(2)?;
+                let value_len = input.number(4)?;
+                let key = input.take(key_len)?;
+
+                // The rest of the input reaches to the end of the record.
+                let offset = record.end - input.0.len() as u64;
+                input.take(value_len)?;
+
+                if let Some(keyspace) = keyspace
+                    && sequence > self.flushed[keyspace as usize]
+                {
+                    let len = if has_value { Some(value_len as u32) } else { None };
+                    self.writes[keyspace as usize].insert(key.into(), LoggedWrite { sequence, segment, offset, len });
                 }
             }
         }
@@ -127,47 +192,72 @@ impl Log {
     }
 }
 
-struct Header {
+struct SegmentHeader {
     /// No batch before this segment has a higher sequence number.
-    floor: u64,
+    sequence_before: u64,
+    /// The offset at which the previous segment ends.
     previous_end: u64,
 }
 
-impl Header {
+impl SegmentHeader {
+    /// Returns `None` if the header is damaged or belongs to another segment.
     fn decode(bytes: &[u8], id: u64) -> Option<Self> {
-        let (covered, checksum) = bytes.split_last_chunk()?;
-        let mut input = Input(covered);
-        input.magic(b"RONDOLOG\x01\0\0\0\0\0\0\0")?;
-        (input.number(8)? == id && xxh3_64(covered) == u64::from_le_bytes(*checksum)).then_some(())?;
-        Some(Self { floor: input.number(8)?, previous_end: input.number(8)? })
+        let (fields, checksum) = bytes.split_last_chunk()?;
+
+        let mut input = Input(fields);
+        input.expect_magic(b"RONDOLOG\x01\0\0\0\0\0\0\0")?;
+        let stored_id = input.number(8)?;
+        if stored_id != id || xxh3_64(fields) != u64::from_le_bytes(*checksum) {
+            return None;
+        }
+
+        let sequence_before = input.number(8)?;
+        let previous_end = input.number(8)?;
+        Some(Self { sequence_before, previous_end })
     }
 }
 
+/// A record whose checksum matches. Its offsets count from the beginning of the segment.
 struct Record<'a> {
     start: u64,
     end: u64,
+    /// The segment was on disk up to this offset when the record was written.
     durable_to: u64,
     batches: &'a [u8],
 }
 
 impl<'a> Record<'a> {
-    /// The checksum depends on the place, so nothing counts that a reused file had before.
+    /// Returns `None` if no intact record begins at `start`.
     fn decode(segment: &'a [u8], id: u64, start: u64) -> Option<Self> {
         let mut input = Input(segment.get(start as usize..)?);
-        input.magic(b"RREC")?;
-        let (len, checksum) = (input.number(4)?, input.number(8)?);
-        let mut covered = Input(input.take(24 + len)?);
-        (xxh3_64_with_seed(covered.0, id.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ start) == checksum).then_some(())?;
-        let (durable_to, _last_sequence_and_count) = (covered.number(8)?, covered.take(16)?);
-        Some(Self { start, end: (segment.len() - input.0.len()) as u64, durable_to, batches: covered.0 })
+        input.expect_magic(RECORD_MAGIC)?;
+        let batches_len = input.number(4)?;
+        let checksum = input.number(8)?;
+        let mut body = Input(input.take(RECORD_FIELDS_BYTES + batches_len)?);
+        let end = (segment.len() - input.0.len()) as u64;
+
+        // The seed depends on the segment and the offset, so the old records in a reused file are not valid.
+        let seed = id.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ start;
+        if xxh3_64_with_seed(body.0, seed) != checksum {
+            return None;
+        }
+
+        let durable_to = body.number(8)?;
+        let _last_sequence = body.number(8)?;
+        let _batch_count = body.number(8)?;
+        Some(Self { start, end, durable_to, batches: body.0 })
     }
 }
 
-/// All intact records of a segment, also those after a gap.
+/// Returns all intact records of a segment, including those after invalid bytes.
 fn records(segment: &[u8], id: u64) -> impl Iterator<Item = Record<'_>> {
-    let first_from = move |from: u64| {
-        let mut starts = memchr::memmem::find_iter(segment.get(from as usize..)?, b"RREC");
-        starts.find_map(|at| Record::decode(segment, id, from + at as u64))
-    };
-    std::iter::successors(first_from(RECORDS_START), move |before| first_from(before.end))
+    let first = find_record(segment, id, RECORDS_START);
+    std::iter::successors(first, move |previous| find_record(segment, id, previous.end))
+}
+
+/// Returns the first intact record that begins at or after `from`.
+fn find_record(segment: &[u8], id: u64, from: u64) -> Option<Record<'_>> {
+    let rest = segment.get(from as usize..)?;
+    let mut possible_starts = memchr::memmem::find_iter(rest, RECORD_MAGIC);
+    possible_starts.find_map(|at| Record::decode(segment, id, from + at as u64))
 }

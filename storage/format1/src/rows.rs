@@ -1,4 +1,8 @@
-//! Merges the tables and the log of a keyspace into its rows.
+//! Merges the tables and the commit log of one keyspace into its current rows, for the migration to copy.
+//!
+//! Each table, and the log, is a *source* of versions in key order. Of all versions of a key, only the one with the
+//! highest sequence number counts. A table is opened only when the merge reaches its first key, so that few files and
+//! blocks are held at a time (W4).
 
 use std::cmp::Reverse;
 
@@ -7,17 +11,24 @@ use bytes::Bytes;
 use crate::table::Table;
 use crate::{Damage, ReadError, Version};
 
-/// Versions by key, and then newest first.
+/// Versions in key order. The versions of one key come newest first.
 pub(crate) type Source<'a> = Box<dyn Iterator<Item = Result<Version, ReadError>> + 'a>;
 
 /// The keys and values of a keyspace, in order. Do not continue after an error.
 pub struct Rows<'a> {
-    /// The tables that begin after the current key. Their files are not open yet.
-    waiting: &'a [Table],
-    /// Each with its next version. There are about as many as the tree has levels.
-    sources: Vec<(Version, Source<'a>)>,
+    /// The tables that begin after the current key, in the order of their first keys.
+    unopened: &'a [Table],
+    /// There are about as many as the tree has levels.
+    sources: Vec<OpenSource<'a>>,
+    /// Keys up to this one are skipped. It begins as the caller's bound, and then follows the merge.
     after: Bytes,
     damage: &'a Damage,
+}
+
+/// A source that has at least one more version.
+struct OpenSource<'a> {
+    next: Version,
+    rest: Source<'a>,
 }
 
 impl<'a> Rows<'a> {
@@ -27,39 +38,59 @@ impl<'a> Rows<'a> {
         after: &[u8],
         damage: &'a Damage,
     ) -> Result<Self, ReadError> {
-        let mut rows = Self { waiting: tables, sources: Vec::new(), after: Bytes::copy_from_slice(after), damage };
-        rows.add(log)?;
+        let mut rows = Self { unopened: tables, sources: Vec::new(), after: Bytes::copy_from_slice(after), damage };
+        rows.add_source(log)?;
         Ok(rows)
     }
 
-    fn add(&mut self, mut source: Source<'a>) -> Result<(), ReadError> {
-        self.sources.extend(source.next().transpose()?.map(|next| (next, source)));
+    /// Reads the next version of a source and adds it to the merge, unless the source has ended.
+    fn add_source(&mut self, mut source: Source<'a>) -> Result<(), ReadError> {
+        if let Some(next) = source.next().transpose()? {
+            self.sources.push(OpenSource { next, rest: source });
+        }
         Ok(())
     }
 
-    fn next_version(&mut self) -> Result<Option<Version>, ReadError> {
-        while let Some((table, later)) = self.waiting.split_first()
-            && self.sources.iter().all(|(next, _)| *table.first_key() <= *next.key)
-        {
-            self.waiting = later;
+    /// Opens the tables that begin at or before the next key of the merge.
+    fn open_reached_tables(&mut self) -> Result<(), ReadError> {
+        while let Some((table, later_tables)) = self.unopened.split_first() {
+            let is_reached = self.sources.iter().all(|source| *table.first_key() <= *source.next.key);
+            if !is_reached {
+                break;
+            }
+
+            self.unopened = later_tables;
             if table.has_keys_after(&self.after) {
-                self.add(Box::new(table.scan(self.damage)?))?;
+                let scan = table.scan(self.damage)?;
+                self.add_source(Box::new(scan))?;
             }
         }
-        let first = self.sources.iter().enumerate().min_by_key(|(_, (next, _))| (&next.key, Reverse(next.sequence)));
-        let Some((at, _)) = first else { return Ok(None) };
-        let (version, source) = self.sources.swap_remove(at);
-        self.add(source)?;
-        Ok(Some(version))
+        Ok(())
+    }
+
+    /// Takes the newest version of the lowest key from the sources.
+    fn next_version(&mut self) -> Result<Option<Version>, ReadError> {
+        self.open_reached_tables()?;
+
+        let candidates = self.sources.iter().map(|source| &source.next).enumerate();
+        let first = candidates.min_by_key(|(_, version)| (&version.key, Reverse(version.sequence)));
+        let Some((index, _)) = first else { return Ok(None) };
+
+        let source = self.sources.swap_remove(index);
+        self.add_source(source.rest)?;
+        Ok(Some(source.next))
     }
 
     fn next_row(&mut self) -> Result<Option<(Bytes, Bytes)>, ReadError> {
         while let Some(Version { key, value, .. }) = self.next_version()? {
-            if key > self.after {
-                self.after = key.clone();
-                if let Some(value) = value {
-                    return Ok(Some((key, value)));
-                }
+            // The newest version of a key comes first, so this also skips all of its older versions.
+            if key <= self.after {
+                continue;
+            }
+            self.after = key.clone();
+
+            if let Some(value) = value {
+                return Ok(Some((key, value)));
             }
         }
         Ok(None)

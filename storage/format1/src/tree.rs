@@ -1,7 +1,12 @@
-//! The directory of a keyspace. The file `current` names a list, and the list names the tables.
+//! Finds the tables of one keyspace of format 1.
+//!
+//! Each keyspace is an LSM tree in a directory of its own:
+//! - `tables/<id>` is a table.
+//! - `v<number>` is a list of the tables that make up the tree.
+//! - `current` has the number and the checksum of the list that is in force.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -9,48 +14,87 @@ use crate::input::{Input, InputFile, ids_in, if_found};
 use crate::table::Table;
 use crate::{Damage, ReadError, archive};
 
-/// The tables in the order of their first keys. Without an intact list, these are all files. Those that a merge has
-/// replaced do no harm, because each row has its sequence number.
-pub(crate) fn tables(dir: &Path, damage: &Damage) -> Result<Vec<Table>, ReadError> {
-    let listed = listed(dir)?;
-    if listed.is_none() {
-        damage.note(dir, "the list of tables is damaged or missing");
-    }
+/// What follows the id of a table in the list: the kind of a checksum, the checksum, and an offset of sequence numbers
+/// that is always 0.
+const UNUSED_ENTRY_BYTES: u64 = 1 + 16 + 8;
+
+/// Returns the tables in the order of their first keys.
+pub(crate) fn open_tables(dir: &Path, damage: &Damage) -> Result<Vec<Table>, ReadError> {
+    let ids = match listed_ids(dir)? {
+        Some(ids) => ids,
+        None => {
+            // Without the list, all files are read. Tables that a merge has replaced do no harm, because each row has
+            // its sequence number.
+            damage.note(dir, "the list of tables is damaged or missing");
+            file_ids(dir)?
+        }
+    };
+
     let mut tables = Vec::new();
-    for id in listed.map_or_else(|| files(dir), Ok)? {
-        tables.extend(Table::open(dir.join(format!("tables/{id}")), id, damage)?);
+    for id in ids {
+        if let Some(table) = Table::open(table_path(dir, id), id, damage)? {
+            tables.push(table);
+        }
     }
+
     tables.sort_by(|a, b| a.first_key().cmp(b.first_key()));
     Ok(tables)
 }
 
-/// The size of the files of tables.
-pub(crate) fn bytes(dir: &Path) -> Result<u64, ReadError> {
-    let len = |id| Ok(InputFile::open(&dir.join(format!("tables/{id}")))?.map_or(0, |file| file.len));
-    files(dir)?.into_iter().map(len).sum()
+/// Returns the size of all table files, whether they are listed or not.
+pub(crate) fn table_bytes(dir: &Path) -> Result<u64, ReadError> {
+    let mut bytes = 0;
+    for id in file_ids(dir)? {
+        if let Some(file) = InputFile::open(&table_path(dir, id))? {
+            bytes += file.len;
+        }
+    }
+    Ok(bytes)
 }
 
-fn files(dir: &Path) -> Result<Vec<u64>, ReadError> {
+fn table_path(dir: &Path, id: u64) -> PathBuf {
+    dir.join(format!("tables/{id}"))
+}
+
+/// Returns the ids of all table files.
+fn file_ids(dir: &Path) -> Result<Vec<u64>, ReadError> {
     ids_in(&dir.join("tables"), |name| name.parse().ok())
 }
 
-fn listed(dir: &Path) -> Result<Option<Vec<u64>>, ReadError> {
-    let read = |name: &str| if_found(&dir.join(name), fs::read(dir.join(name)));
-    let current = read("current")?.unwrap_or_default();
+/// Returns the ids in the current list, or `None` if the list is damaged or missing.
+fn listed_ids(dir: &Path) -> Result<Option<Vec<u64>>, ReadError> {
+    let Some(current) = read_file(&dir.join("current"))? else { return Ok(None) };
     let mut current = Input(&current);
-    let Some((number, checksum)) = current.number(8).zip(current.checksum()) else { return Ok(None) };
-    Ok(read(&format!("v{number}"))?.filter(|list| xxh3_128(list) == checksum).and_then(|list| decode(&list)))
+    let Some(number) = current.number(8) else { return Ok(None) };
+    let Some(checksum) = current.checksum() else { return Ok(None) };
+
+    let Some(list) = read_file(&dir.join(format!("v{number}")))? else { return Ok(None) };
+    if xxh3_128(&list) != checksum {
+        return Ok(None);
+    }
+    Ok(decode_list(&list))
 }
 
-fn decode(list: &[u8]) -> Option<Vec<u64>> {
-    let (mut input, mut ids) = (Input(list), Vec::new());
-    input.take(archive::decode(list, 0)?.get("tables")?.start)?;
-    for _level in 0..input.number(1)? {
-        for _run in 0..input.number(1)? {
-            for _table in 0..input.number(4)? {
+/// Returns `None` if the file is missing.
+fn read_file(path: &Path) -> Result<Option<Vec<u8>>, ReadError> {
+    if_found(path, fs::read(path))
+}
+
+/// Returns the ids of the tables in a list, which groups them by level and by sorted run.
+fn decode_list(list: &[u8]) -> Option<Vec<u64>> {
+    let sections = archive::decode(list, 0)?;
+    let mut input = Input(list);
+    input.take(sections.get("tables")?.start)?;
+
+    let mut ids = Vec::new();
+    let level_count = input.number(1)?;
+    for _level in 0..level_count {
+        let run_count = input.number(1)?;
+        for _run in 0..run_count {
+            let table_count = input.number(4)?;
+            for _table in 0..table_count {
                 ids.push(input.number(8)?);
-                // The kind of a checksum, the checksum, and an offset of sequence numbers that is always 0.
-                input.take(1 + 16 + 8)?;
+                input.take(UNUSED_ENTRY_BYTES)?;
             }
         }
     }
