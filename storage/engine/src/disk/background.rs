@@ -1,4 +1,12 @@
-//! The background threads: one flushes memtables, the others merge tables and reclaim the space of garbage.
+//! The engine's background threads, which write all of its tables.
+//!
+//! - The flush thread ([`flush_loop`]) writes full memtables to tables, and then removes the segments of the commit log
+//!   that are no longer needed.
+//! - The compaction threads ([`merge_loop`]) each serve some keyspaces. They merge tables into deeper levels
+//!   (`merges.rs`), and rewrite tables in which many rows are overwritten or deleted (`reclaim.rs`).
+//!
+//! Each thread sleeps until it is signalled, or for at most a second. Work that fails changes nothing, and is tried
+//! again when the thread next wakes. An erasure (`erasure.rs`) also rewrites tables, but on its caller's thread.
 
 mod erasure;
 mod garbage;
@@ -23,106 +31,162 @@ use super::spares::Demand;
 use super::table::{Codec, WriteBack};
 use crate::{EngineError, Keyspace};
 
-/// Writes waiting memtables to tables, and removes the log segments that are no longer needed.
+/// The body of the flush thread. Returns when the engine stops.
 pub(super) fn flush_loop(core: &Core) {
     let mut demand = Demand::new(Instant::now());
-    let mut seen = 0;
-    while !core.signal.wait_for_work(&mut seen) {
+    let mut requests_seen = 0;
+
+    loop {
+        let must_stop = core.signal.wait_for_work(&mut requests_seen);
+        if must_stop {
+            return;
+        }
+
         if !core.catalogue.now().waiting().is_empty() {
-            core.flushing_from.store(core.catalogue.next_id(), Ordering::SeqCst);
-            let is_flushed = attempt(core, BackgroundWork::Flush, || flush(core));
-            core.flushing_from.store(u64::MAX, Ordering::SeqCst);
-            if is_flushed {
-                core.counters.flushes.fetch_add(1, Ordering::Relaxed);
-                core.signal.request();
-            } else if would_fit_with_later_writes(core) {
-                core.wants_smaller_flush.store(true, Ordering::Relaxed);
-            }
+            attempt_flush(core);
         }
         if let Err(error) = core.catalogue.note_given_up() {
             tracing::warn!(%error, "the manifest could not be written; the engine will retry");
         }
         release_log(core, &mut demand);
+
+        // Whether the memtables still fit on the disk can be checked only while no flush runs.
         core.measure_space();
         core.space.check_overdraft();
     }
 }
 
-/// True if the waiting memtables have no room on the disk, but the active ones have deleted enough of their rows. That is the
-/// way out if another program has filled the disk, or a release without E8.
+/// Flushes the waiting memtables, and tells the other threads how that has ended.
+fn attempt_flush(core: &Core) {
+    // The reclaimer must know which table ids the running flush may use.
+    core.flushing_from.store(core.catalogue.next_id(), Ordering::SeqCst);
+    let is_flushed = attempt(core, BackgroundWork::Flush, || flush(core));
+    core.flushing_from.store(u64::MAX, Ordering::SeqCst);
+
+    if is_flushed {
+        core.counters.flushes.fetch_add(1, Ordering::Relaxed);
+        core.signal.request();
+    } else if would_fit_with_later_writes(core) {
+        core.wants_smaller_flush.store(true, Ordering::Relaxed);
+    }
+}
+
+/// True if the flush would shrink and fit on the disk if it included the active memtables, because these delete rows of
+/// the waiting ones. This is the way out after the disk was filled by another program, or by a release that accepted
+/// batches without checking that their flush had room (E8).
 fn would_fit_with_later_writes(core: &Core) -> bool {
     let available = core.measure_space().available;
-    let now = Arc::clone(&core.catalogue.now());
+    let contents = Arc::clone(&core.catalogue.now());
 
-    let with_active = flushed_bytes(&now.memtables);
-    with_active < flushed_bytes(now.waiting()) && with_active < available
+    let bytes_with_active = flushed_bytes(&contents.memtables);
+    let bytes_without_active = flushed_bytes(contents.waiting());
+    bytes_with_active < bytes_without_active && bytes_with_active < available
 }
 
 /// Returns the size of the keys and values that a flush of these memtables writes.
 fn flushed_bytes(sets: &[Arc<Memtables>]) -> u64 {
     let mut bytes = 0;
     for keyspace in Keyspace::ALL {
-        let sources = sets.iter().map(|memtables| memtables.of(keyspace).source(&[], None, u64::MAX));
-        for row in MergeIterator::new(sources).flatten() {
-            bytes += row.key.len() + row.value.map_or(0, |value| value.len());
+        for row in newest_rows(sets, keyspace).flatten() {
+            bytes += row.payload_bytes();
         }
     }
     bytes as u64
 }
 
-/// Takes the flushed segments out of the log, and keeps as many spares as it will soon need. They must not fill the disk.
-fn release_log(core: &Core, demand: &mut Demand) {
-    core.log.release(core.catalogue.released.load(Ordering::Acquire));
-    let demand_bytes = demand.update(core.log.bytes_total.load(Ordering::Relaxed), Instant::now());
-    core.log.trim_spares(demand_bytes, core.options.log_bytes_max.min(core.measure_space().ample()));
+/// Returns the newest row of each key in these memtables, which must be ordered newest first.
+fn newest_rows(sets: &[Arc<Memtables>], keyspace: Keyspace) -> MergeIterator<'_> {
+    let sources = sets.iter().map(|memtables| memtables.of(keyspace).source(&[], None, u64::MAX));
+    MergeIterator::new(sources)
 }
 
-/// Writes one table per keyspace, and the value tables. If several memtables have a row, the newest version is written.
+/// Takes the segments whose batches are in tables out of the log. Their files are kept for reuse as *spares*, but only
+/// as many as the log will soon need, and only while the disk has ample room.
+fn release_log(core: &Core, demand: &mut Demand) {
+    let last_batch_in_tables = core.catalogue.released.load(Ordering::Acquire);
+    core.log.release(last_batch_in_tables);
+
+    let logged_bytes = core.log.bytes_total.load(Ordering::Relaxed);
+    let demand_bytes = demand.update(logged_bytes, Instant::now());
+    let bytes_max = core.options.log_bytes_max.min(core.measure_space().ample());
+    core.log.trim_spares(demand_bytes, bytes_max);
+}
+
+/// Writes the waiting memtables to one table for each keyspace, and their large values to value tables.
 fn flush(core: &Core) -> Result<(), EngineError> {
     let waiting = core.catalogue.now().waiting().to_vec();
-    // If the rows have bypassed the log, no write is logged before they are flushed.
-    let has_copies = waiting.iter().any(|memtables| memtables.highest_sequence() > core.log.written());
-    let (write_back, codec) =
-        if has_copies { (WriteBack::AtFullSpeed, Codec::Lz4) } else { (WriteBack::Gently, Codec::Plain) };
-    let mut made = NewTables::new(core, write_back);
+
+    // Rows that are copied from another node may bypass the log. No later write is logged until they are flushed, so
+    // such a flush has no syncs of the log to yield to, and should end soon.
+    let has_unlogged_rows = waiting.iter().any(|memtables| memtables.highest_sequence() > core.log.written());
+    let write_back = if has_unlogged_rows { WriteBack::AtFullSpeed } else { WriteBack::Gently };
+    let codec = if has_unlogged_rows { Codec::Lz4 } else { Codec::Plain };
+
+    let mut new_tables = NewTables::new(core, write_back);
     let mut tables = [const { None }; 4];
     for keyspace in Keyspace::ALL {
-        let sources = waiting.iter().map(|memtables| memtables.of(keyspace).source(&[], None, u64::MAX));
-        tables[keyspace as usize] = made.write(keyspace, codec, u64::MAX, MergeIterator::new(sources))?.pop();
+        // Without a size limit there is one table, or none if the keyspace has no rows.
+        let mut written = new_tables.write(keyspace, codec, u64::MAX, newest_rows(&waiting, keyspace))?;
+        tables[keyspace as usize] = written.pop();
     }
-    core.observer.get().inspect(|observer| observer.flushing());
-    made.commit(|values| core.catalogue.flushed(waiting, tables, values))
+
+    if let Some(observer) = core.observer.get() {
+        observer.flushing();
+    }
+    new_tables.commit(|values| core.catalogue.commit_flush(waiting, tables, values))
 }
 
-/// Works on these keyspaces until there is nothing left to do: one merge and one step of reclaiming for each in turn.
+/// The body of a compaction thread, which serves these keyspaces. Returns when the engine stops.
 pub(super) fn merge_loop(core: &Core, keyspaces: &[Keyspace]) {
     let mut reclaimers: Vec<_> = keyspaces.iter().map(|&keyspace| Reclaimer::new(core, keyspace)).collect();
-    let mut seen = 0;
-    while !core.signal.wait_for_work(&mut seen) {
+    let mut requests_seen = 0;
+
+    loop {
+        let must_stop = core.signal.wait_for_work(&mut requests_seen);
+        if must_stop {
+            return;
+        }
+
+        // The keyspaces take turns until none of them has anything left to do.
         let mut has_worked = true;
-        while std::mem::take(&mut has_worked) && !core.signal.is_stopping() {
+        while has_worked && !core.signal.is_stopping() {
+            has_worked = false;
             for (&keyspace, reclaimer) in keyspaces.iter().zip(&mut reclaimers) {
-                let rewriting = core.rewriting[keyspace as usize].lock();
-                let has_merged = merges::step(core, keyspace);
-                has_worked |= has_merged | reclaimer.step(has_merged);
-                // An erasure that waits comes next.
-                MutexGuard::unlock_fair(rewriting);
+                has_worked |= compact_once(core, keyspace, reclaimer);
             }
         }
     }
 }
 
-/// Carries out one step, and records how it has ended. Returns true after a success.
+/// Gives a keyspace one merge and one step of reclaiming. Returns true if there may be more to do.
+fn compact_once(core: &Core, keyspace: Keyspace, reclaimer: &mut Reclaimer<'_>) -> bool {
+    let rewriting = core.rewriting[keyspace as usize].lock();
+    let has_merged = merges::step(core, keyspace);
+    let has_reclaimed = reclaimer.step(has_merged);
+
+    // A fair unlock hands the lock to an erasure that waits for it, before this thread can take it again.
+    MutexGuard::unlock_fair(rewriting);
+    has_merged || has_reclaimed
+}
+
+/// Runs one step of background work, and records how it has ended, for the status and for a writer that waits for it.
+/// Returns true if it has succeeded.
 fn attempt(core: &Core, work: BackgroundWork, step: impl FnOnce() -> Result<(), EngineError>) -> bool {
     core.signal.begin(work);
     let failure = step().err();
+
+    // Stopping the engine makes a running step fail, which deserves no warning.
     if let Some(error) = &failure
         && !core.signal.is_stopping()
     {
         tracing::warn!(?work, %error, "tables could not be written; the engine will retry");
     }
-    let is_done = failure.is_none();
-    core.counters.compactions.fetch_add(u64::from(is_done && work != BackgroundWork::Flush), Ordering::Relaxed);
+
+    let has_succeeded = failure.is_none();
+    if has_succeeded && work != BackgroundWork::Flush {
+        core.counters.compactions.fetch_add(1, Ordering::Relaxed);
+    }
+
     core.signal.finish(work, failure);
-    is_done
+    has_succeeded
 }

@@ -1,15 +1,19 @@
-//! Times file calls, including one that has not returned. A hung disk completes no call, so a total alone would hide it.
+//! Times file calls, so that the engine's status can show a disk that is slow or hangs.
+//!
+//! A hung disk completes no call, so the total duration of completed calls would hide it. Both types here therefore
+//! also report the age of a call that has not returned. [`CallTimer`] serves the writes and syncs of the commit log,
+//! and [`PendingCalls`] serves the reads of tables.
 
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Times calls that never overlap. Reading it does not wait for a call.
+/// Times calls that never overlap. The lock is not held during a call, so reading the timer never waits for the disk.
 #[derive(Debug, Default)]
-pub(super) struct CallTimer(Mutex<State>);
+pub(super) struct CallTimer(Mutex<TimerState>);
 
 #[derive(Debug, Default)]
-struct State {
+struct TimerState {
     pending_since: Option<Instant>,
     calls: u64,
     total: Duration,
@@ -30,21 +34,28 @@ impl CallTimer {
     pub(super) fn time<T>(&self, call: impl FnOnce() -> T) -> T {
         let began = Instant::now();
         self.0.lock().pending_since = Some(began);
+
         let result = call();
+
         let mut state = self.0.lock();
-        *state = State { pending_since: None, calls: state.calls + 1, total: state.total + began.elapsed() };
+        state.pending_since = None;
+        state.calls += 1;
+        state.total += began.elapsed();
         result
     }
 
     pub(super) fn read(&self) -> CallTimes {
         let state = self.0.lock();
-        let pending = state.pending_since.map_or(Duration::ZERO, |since| since.elapsed());
+        let pending = match state.pending_since {
+            Some(since) => since.elapsed(),
+            None => Duration::ZERO,
+        };
         CallTimes { calls: state.calls, total: state.total, pending }
     }
 }
 
-/// Tells the age of the oldest of many calls that run at once. On a hung disk, reads of cached pages still complete, so only that
-/// age shows the fault.
+/// The start times of calls that run at the same time. On a hung disk, reads of cached pages still complete, so only
+/// the age of the oldest call shows the fault.
 #[derive(Debug, Default)]
 pub(super) struct PendingCalls(Mutex<Vec<Instant>>);
 
@@ -52,6 +63,7 @@ impl PendingCalls {
     pub(super) fn track<T>(&self, call: impl FnOnce() -> T) -> T {
         let began = Instant::now();
         self.0.lock().push(began);
+
         let result = call();
 
         let mut pending = self.0.lock();
@@ -60,9 +72,13 @@ impl PendingCalls {
         result
     }
 
-    /// Zero if no call is in progress.
+    /// Returns zero if no call is in progress.
     pub(super) fn oldest_age(&self) -> Duration {
-        self.0.lock().iter().min().map_or(Duration::ZERO, Instant::elapsed)
+        let pending = self.0.lock();
+        match pending.iter().min() {
+            Some(oldest) => oldest.elapsed(),
+            None => Duration::ZERO,
+        }
     }
 }
 

@@ -1,5 +1,18 @@
-//! The set of current tables, on disk and in memory. A change is first written to a new manifest and then shown to
-//! readers. After that, files that no manifest names any more are removed.
+//! The engine's record of which tables and memtables are current. (It has nothing to do with the cluster's catalogue of
+//! buckets and access tokens.)
+//!
+//! The record exists twice. On disk it is the *manifest*, a numbered file that lists all tables. In memory it is an
+//! immutable [`Contents`], which readers take without a lock. Every flush and compaction ends with a change, which
+//! [`Catalogue::commit`] makes in this order:
+//!
+//! 1. A new manifest is written and synced.
+//! 2. Readers are shown the new contents.
+//! 3. The earlier manifests are removed.
+//! 4. The table files that only the earlier manifests named are removed.
+//!
+//! So every manifest that may survive a crash still has all of its files.
+
+mod opening;
 
 use std::collections::HashSet;
 use std::fs;
@@ -13,26 +26,30 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
+pub(super) use self::opening::begin;
+use self::opening::{open_levels, open_values, read_or_create_manifest, table_file_ids};
 use super::contents::Contents;
-use super::files::{sync_dir, unopenable};
-use super::levels::{LEVELS, Levels, Merge};
+use super::files::{remove_if_present, sync_dir, unopenable};
+use super::levels::Merge;
 use super::manifest::{self, Manifest};
 use super::memtable::Memtables;
-use super::table::{self, Table, TableKind, TablesShared};
-use super::values::{ValueChange, ValueList, ValueTable, Values};
+use super::table::{self, Table, TablesShared};
+use super::values::{ValueChange, Values};
 use crate::{Damage, EngineError, Keyspace};
 
 const TABLES_DIR: &str = "tables";
-/// How often the catalogue checks whether readers still use replaced memtables and tables. Most reads take some µs.
-const RELEASE_CHECK_INTERVAL: Duration = Duration::from_millis(1);
-const RELEASE_WAIT_MAX: Duration = Duration::from_millis(50);
+/// How often a change checks whether readers still use the replaced memtables and tables. Most reads take some µs.
+const READERS_CHECK_INTERVAL: Duration = Duration::from_millis(1);
+/// How long a change waits for these readers.
+const READERS_WAIT_MAX: Duration = Duration::from_millis(50);
 
 pub(super) struct Catalogue {
     dir: PathBuf,
     pub(super) shared: Arc<TablesShared>,
+    /// The id of the next new table.
     next_id: AtomicU64,
     contents: ArcSwap<Contents>,
-    /// Locked while a change is written. Readers and the log writer do not need this lock.
+    /// Locked while a change is committed. Readers and the log writer do not need this lock.
     committed: Mutex<ManifestState>,
     /// Every batch up to this number is in tables, and no older manifest is left. The log needs only later batches.
     pub(super) released: AtomicU64,
@@ -40,13 +57,15 @@ pub(super) struct Catalogue {
 
 /// The state of the catalogue on disk.
 struct ManifestState {
-    /// Number of the current manifest.
+    /// The number of the current manifest.
     number: u64,
-    /// Number of the next manifest. A number is not reused after a failure.
+    /// The number of the next manifest. A number is not reused after a failure.
     next_number: u64,
+    /// The current manifest's tables have all batches up to this number.
     flushed: u64,
+    /// True if the current manifest says that the commit log was damaged.
     log_is_damaged: bool,
-    /// Tables that can be removed once no earlier manifest is left.
+    /// The ids of the tables whose files can be removed once no earlier manifest is left.
     obsolete: Vec<u64>,
 }
 
@@ -58,48 +77,60 @@ impl Catalogue {
     /// [`EngineError::Damaged`]: no manifest is intact. [`EngineError::Unopenable`]: the disk returned an error.
     pub(super) fn open(dir: &Path, cache_bytes: u64) -> Result<(Self, u64), EngineError> {
         let shared = Arc::new(TablesShared::new(cache_bytes));
-        let (number, mut manifest) = match Manifest::read(dir) {
-            Ok(Some(found)) => found,
-            Ok(None) => begin(dir, 0)?,
-            // Without data, the creation of the directory was interrupted, and it starts over.
-            Err(damaged @ EngineError::Damaged(_)) => begin(dir, 0).map_err(|_| damaged)?,
-            Err(error) => return Err(error),
-        };
-        let files = table_files(&dir.join(TABLES_DIR)).map_err(|error| unopenable(dir, &error))?;
-        let highest = files.iter().max().map_or(0, |highest| highest + 1);
-        let next_id = AtomicU64::new(manifest.next_id.max(highest));
-        let named: HashSet<u64> = manifest.table_ids().collect();
-        let obsolete = files.into_iter().filter(|id| !named.contains(id)).collect();
-        let (flushed, log_is_damaged) = (manifest.flushed, manifest.log_is_damaged);
+        let (number, mut manifest) = read_or_create_manifest(dir)?;
+
+        // A crash may have left table files that the manifest does not name. They are removed, and their ids not
+        // reused.
+        let tables_dir = dir.join(TABLES_DIR);
+        let file_ids = table_file_ids(&tables_dir).map_err(|error| unopenable(dir, &error))?;
+        let id_after_files = file_ids.iter().max().map_or(0, |highest| highest + 1);
+        let next_id = manifest.next_id.max(id_after_files);
+        let named_ids: HashSet<u64> = manifest.table_ids().collect();
+        let obsolete = file_ids.into_iter().filter(|id| !named_ids.contains(id)).collect();
+
+        let flushed = manifest.flushed;
+        let log_is_damaged = manifest.log_is_damaged;
         if log_is_damaged {
             shared.damages.note_log();
         }
-        let values = manifest.values.take().map_or(Ok(Values::default()), |list| open_values(dir, list, &shared))?;
-        let tables = open_tables(dir, manifest, &shared)?;
-        let contents = ArcSwap::from_pointee(Contents::new(Arc::new(Memtables::new()), tables, values));
-        let committed =
-            Mutex::new(ManifestState { number, next_number: number + 1, flushed, log_is_damaged, obsolete });
-        let released = AtomicU64::new(0);
-        let catalogue = Self { dir: dir.to_owned(), shared, next_id, contents, committed, released };
+
+        let values = match manifest.values.take() {
+            Some(list) => open_values(&tables_dir, list, &shared)?,
+            None => Values::default(),
+        };
+        let levels = open_levels(&tables_dir, manifest, &shared)?;
+        let contents = Contents::new(Arc::new(Memtables::new()), levels, values);
+
+        let catalogue = Self {
+            dir: dir.to_owned(),
+            shared,
+            next_id: AtomicU64::new(next_id),
+            contents: ArcSwap::from_pointee(contents),
+            committed: Mutex::new(ManifestState { number, next_number: number + 1, flushed, log_is_damaged, obsolete }),
+            released: AtomicU64::new(0),
+        };
+
         // If the previous process was killed, its manifest may be in the kernel's memory only. It is written again
         // before any file is removed because of it.
-        if let Err(error) = catalogue.change(None, Contents::clone) {
+        if let Err(error) = catalogue.rewrite_manifest() {
             tracing::warn!(%error, "the manifest cannot be written; no file is removed until it can be");
         }
         Ok((catalogue, flushed))
     }
 
+    /// Returns the current memtables and tables.
     pub(super) fn now(&self) -> arc_swap::Guard<Arc<Contents>> {
         self.contents.load()
     }
 
-    /// Returns the damage that was not given up yet. Damage that a reader found in a table that has been replaced
-    /// meanwhile is forgotten.
+    /// Returns the damage that the store has not [given up](crate::Engine::give_up) yet.
     pub(super) fn damages(&self) -> Vec<Damage> {
         let damages = &self.shared.damages;
+
+        // A reader may have found damage in a table that has since been replaced.
         if damages.any() {
-            let now = self.now();
-            damages.retain(|id| now.all_tables().any(|table| table.info.id == id));
+            let contents = self.now();
+            damages.retain(|id| contents.all_tables().any(|table| table.info.id == id));
         }
         damages.list()
     }
@@ -122,185 +153,216 @@ impl Catalogue {
         table::path(&self.tables_dir(), id)
     }
 
-    /// Returns an unused table number.
+    /// Returns an unused table id.
     pub(super) fn take_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::SeqCst)
     }
 
-    /// All tables so far have lower numbers.
+    /// All tables so far have lower ids.
     pub(super) fn next_id(&self) -> u64 {
         self.next_id.load(Ordering::SeqCst)
     }
 
-    /// Starts new memtables. The previous ones wait for the flush. Only the writer calls this. The new contents include
-    /// everything in the previous ones, so dropping those frees nothing.
+    /// Starts new memtables, and returns them. The previous ones wait for the flush. Only the writer calls this.
+    ///
+    /// The new contents include everything in the old contents, so the writer frees nothing by dropping the old ones.
     pub(super) fn rotate(&self) -> Arc<Memtables> {
         let active = Arc::new(Memtables::new());
-        self.contents.rcu(|now| {
-            let mut next = Contents::clone(now);
+
+        self.contents.rcu(|current| {
+            let mut next = Contents::clone(current);
             next.memtables.insert(0, Arc::clone(&active));
             next
         });
         active
     }
 
-    /// Replaces the `waiting` memtables by `tables`, at most one per keyspace.
+    /// Replaces the `flushed` memtables by `tables`, at most one for each keyspace.
     ///
     /// # Errors
     /// The disk returned an error. Nothing has changed, and the files of the new tables may be removed.
-    pub(super) fn flushed(
+    pub(super) fn commit_flush(
         &self,
-        waiting: Vec<Arc<Memtables>>,
+        flushed: Vec<Arc<Memtables>>,
         tables: [Option<Arc<Table>>; 4],
         values: ValueChange,
     ) -> io::Result<()> {
-        let last = waiting.iter().map(|memtables| memtables.highest_sequence()).max().unwrap_or(0);
-        self.change(Some(last), move |now| {
-            let mut next = with_values(now, &values);
-            next.memtables.retain(|it| !waiting.iter().any(|flushed| Arc::ptr_eq(flushed, it)));
+        let last_batch = flushed.iter().map(|memtables| memtables.highest_sequence()).max().unwrap_or(0);
+
+        self.commit(Some(last_batch), move |current| {
+            let mut next = with_value_change(current, &values);
+            next.memtables.retain(|memtables| !includes(&flushed, memtables));
+
             for (levels, table) in next.tables.iter_mut().zip(&tables) {
                 if let Some(table) = table {
-                    *levels = Arc::new(levels.with(Arc::clone(table)));
+                    *levels = Arc::new(levels.after_flush(Arc::clone(table)));
                 }
             }
             next
         })
     }
 
-    /// Replaces the tables of `merge` by the new tables `made`.
+    /// Replaces the tables of `merge` by `new_tables`.
     ///
     /// # Errors
-    /// The same as for [`flushed`](Self::flushed).
-    pub(super) fn merged(
+    /// The same as for [`commit_flush`](Self::commit_flush).
+    pub(super) fn commit_merge(
         &self,
         keyspace: Keyspace,
         merge: Merge,
-        made: Vec<Arc<Table>>,
+        new_tables: Vec<Arc<Table>>,
         values: ValueChange,
     ) -> io::Result<()> {
-        self.change(None, move |now| {
-            let mut next = with_values(now, &values);
+        self.commit(None, move |current| {
+            let mut next = with_value_change(current, &values);
             let levels = &mut next.tables[keyspace as usize];
-            *levels = Arc::new(levels.merged(&merge, made.clone()));
+            *levels = Arc::new(levels.after_merge(&merge, new_tables.clone()));
             next
         })
     }
 
-    /// Replaces value tables.
+    /// Replaces value tables, which hold the large values.
     ///
     /// # Errors
-    /// The same as for [`flushed`](Self::flushed).
-    pub(super) fn rewrote(&self, values: ValueChange) -> io::Result<()> {
-        self.change(None, move |now| with_values(now, &values))
+    /// The same as for [`commit_flush`](Self::commit_flush).
+    pub(super) fn commit_value_rewrite(&self, values: ValueChange) -> io::Result<()> {
+        self.commit(None, move |current| with_value_change(current, &values))
     }
 
-    /// If the store has given up the damage of the commit log, records this in the manifest.
+    /// If the store has given up the damage of the commit log, records this in the manifest. Otherwise the next start
+    /// would report the damage again.
     ///
     /// # Errors
-    /// The same as for [`flushed`](Self::flushed).
+    /// The same as for [`commit_flush`](Self::commit_flush).
     pub(super) fn note_given_up(&self) -> io::Result<()> {
         let is_given_up = self.committed.lock().log_is_damaged && !self.shared.damages.has_log();
-        if is_given_up { self.change(None, Contents::clone) } else { Ok(()) }
+        if is_given_up { self.rewrite_manifest() } else { Ok(()) }
     }
 
-    /// Writes the manifest of the changed contents, then shows them to readers. The writer may rotate memtables
-    /// meanwhile.
-    fn change(&self, flushed: Option<u64>, change: impl Fn(&Contents) -> Contents) -> io::Result<()> {
-        // This makes the names of new tables durable.
+    /// Writes a new manifest with the same tables.
+    fn rewrite_manifest(&self) -> io::Result<()> {
+        self.commit(None, Contents::clone)
+    }
+
+    /// Makes a change durable, and then shows it to readers. `change` computes the new contents from the current ones.
+    /// A flush also passes the number of the last batch that is now in tables.
+    fn commit(&self, flushed: Option<u64>, change: impl Fn(&Contents) -> Contents) -> io::Result<()> {
+        // The names of new tables must be durable before a manifest refers to them.
         sync_dir(&self.tables_dir())?;
+
         let mut committed = self.committed.lock();
         let before = self.contents.load_full();
-        let next = change(&before);
+        let after = change(&before);
+
         let flushed = flushed.unwrap_or(committed.flushed);
-        let number = committed.next_number;
-        committed.next_number += 1;
-        let manifest = self.manifest_of(&next, flushed);
-        if let Err(error) = manifest.write(&self.dir, number) {
-            manifest::remove_failed(&self.dir, number);
-            return Err(error);
-        }
-        let replaced = Replaced::between(&before, &next);
+        let manifest = self.manifest_of(&after, flushed);
+        self.write_manifest(&manifest, &mut committed)?;
+
+        let replaced = Replaced::between(&before, &after);
         committed.obsolete.extend(replaced.tables.iter().map(|table| table.info.id));
-        (committed.number, committed.flushed, committed.log_is_damaged) = (number, flushed, manifest.log_is_damaged);
-        drop((before, next));
-        self.contents.rcu(|now| change(now));
-        // The closure holds what was replaced.
+        drop(before);
+        drop(after);
+
+        // The writer may have rotated the memtables meanwhile, so the change is applied again to the latest contents.
+        self.contents.rcu(|current| change(current));
+
+        // The closure holds references to what was replaced, which would look like readers.
         drop(change);
-        self.clean(&mut committed);
+
+        self.remove_obsolete_files(&mut committed);
         drop(committed);
+
         replaced.wait_for_readers();
         Ok(())
     }
 
-    /// Links all tables into `dir`, calls `also`, and writes a manifest to `dir` last. The catalogue does not change
-    /// meanwhile.
+    /// Writes a manifest under the next number, which makes it the current one. After a failure, its file is gone.
+    fn write_manifest(&self, manifest: &Manifest, committed: &mut ManifestState) -> io::Result<()> {
+        let number = committed.next_number;
+        committed.next_number += 1;
+
+        if let Err(error) = manifest.write(&self.dir, number) {
+            manifest::remove_failed(&self.dir, number);
+            return Err(error);
+        }
+
+        committed.number = number;
+        committed.flushed = manifest.flushed;
+        committed.log_is_damaged = manifest.log_is_damaged;
+        Ok(())
+    }
+
+    /// Fills the directory of a checkpoint: links all tables into `dir`, calls `link_log`, and writes a manifest last.
+    /// No change is committed meanwhile.
     ///
     /// # Errors
     /// The disk returned an error.
-    pub(super) fn link(&self, dir: &Path, also: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    pub(super) fn link_into(&self, dir: &Path, link_log: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let committed = self.committed.lock();
         let manifest = self.manifest_of(&self.now(), committed.flushed);
-        let tables = dir.join(TABLES_DIR);
-        fs::create_dir(&tables)?;
+
+        let tables_dir = dir.join(TABLES_DIR);
+        fs::create_dir(&tables_dir)?;
         for id in manifest.table_ids() {
-            match fs::hard_link(self.path_of(id), table::path(&tables, id)) {
+            match fs::hard_link(self.path_of(id), table::path(&tables_dir, id)) {
+                Ok(()) => {}
                 // The table is missing here too. The copy will report it as damaged.
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
             }
         }
-        sync_dir(&tables)?;
-        also()?;
+        sync_dir(&tables_dir)?;
+
+        link_log()?;
         manifest.write(dir, 1)
     }
 
     fn manifest_of(&self, contents: &Contents, flushed: u64) -> Manifest {
-        let log_is_damaged = self.shared.damages.has_log();
-        let infos = |tables: &Vec<Arc<Table>>| tables.iter().map(|table| table.info.clone()).collect();
-        let mut manifest = Manifest {
+        Manifest {
+            log_is_damaged: self.shared.damages.has_log(),
             next_id: self.next_id(),
             flushed,
-            log_is_damaged,
-            tables: Default::default(),
+            tables: contents.tables.each_ref().map(|levels| levels.table_infos()),
             values: contents.values.list(),
-        };
-        for (into, levels) in manifest.tables.iter_mut().zip(&contents.tables) {
-            into.iter_mut().zip(levels.iter()).for_each(|(into, tables)| *into = infos(tables));
         }
-        manifest
     }
 
-    /// Removes earlier manifests, and then the files that only they named.
-    fn clean(&self, committed: &mut ManifestState) {
+    /// Removes the earlier manifests, and then the files that only they named.
+    fn remove_obsolete_files(&self, committed: &mut ManifestState) {
         if let Err(error) = manifest::remove_others(&self.dir, committed.number) {
             tracing::warn!(%error, "an earlier manifest cannot be removed; its files are kept until it can be");
             return;
         }
+
+        // No start can fall back to an earlier manifest now, so the log may drop the flushed batches.
         self.released.store(committed.flushed, Ordering::Release);
+
         for id in std::mem::take(&mut committed.obsolete) {
             self.shared.damages.forget(id);
-            if !self.remove(id) {
+
+            let is_removed = self.remove_table_file(id);
+            if !is_removed {
                 committed.obsolete.push(id);
             }
         }
     }
 
     /// Removes the file of a table that no manifest names. Returns false if this fails. The next start tries again.
-    pub(super) fn remove(&self, id: u64) -> bool {
+    pub(super) fn remove_table_file(&self, id: u64) -> bool {
         let path = self.path_of(id);
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(path = %path.display(), %error, "an obsolete table cannot be removed");
-                false
-            }
-            _ => true,
+        if let Err(error) = remove_if_present(&path) {
+            tracing::warn!(path = %path.display(), %error, "an obsolete table cannot be removed");
+            return false;
         }
+        true
     }
 }
 
-/// Memtables and tables that a change has replaced. Dropping the last reference frees memory and closes files, which
-/// can wait for the disk. A reader of one key should not have to do that. A scan may, because it waits for the disk
-/// anyway.
+/// The memtables and tables that a change has replaced.
+///
+/// Dropping the last reference to one frees memory or closes a file, which can wait for the disk. A reader of one key
+/// should not have to do that, so the thread that made the change keeps these references until such readers are done.
+/// A scan may outlast that wait, but it waits for the disk anyway.
 struct Replaced {
     memtables: Vec<Arc<Memtables>>,
     tables: Vec<Arc<Table>>,
@@ -308,93 +370,37 @@ struct Replaced {
 
 impl Replaced {
     fn between(before: &Contents, after: &Contents) -> Self {
-        let has_memtables = |it: &&Arc<Memtables>| after.memtables.iter().any(|other| Arc::ptr_eq(other, it));
-        let left: HashSet<u64> = after.all_tables().map(|table| table.info.id).collect();
-        Self {
-            memtables: before.memtables.iter().filter(|it| !has_memtables(it)).cloned().collect(),
-            tables: before.all_tables().filter(|it| !left.contains(&it.info.id)).cloned().collect(),
-        }
+        let memtables = before.memtables.iter().filter(|memtables| !includes(&after.memtables, memtables));
+
+        let remaining_ids: HashSet<u64> = after.all_tables().map(|table| table.info.id).collect();
+        let tables = before.all_tables().filter(|table| !remaining_ids.contains(&table.info.id));
+
+        Self { memtables: memtables.cloned().collect(), tables: tables.cloned().collect() }
     }
 
+    fn has_readers(&self) -> bool {
+        self.memtables.iter().any(|memtables| Arc::strong_count(memtables) > 1)
+            || self.tables.iter().any(|table| Arc::strong_count(table) > 1)
+    }
+
+    /// Waits briefly for the other references to go, and then drops these.
     fn wait_for_readers(self) {
-        let is_read = || {
-            self.memtables.iter().any(|it| Arc::strong_count(it) > 1)
-                || self.tables.iter().any(|it| Arc::strong_count(it) > 1)
-        };
         let started = Instant::now();
-        while is_read() && started.elapsed() < RELEASE_WAIT_MAX {
-            thread::sleep(RELEASE_CHECK_INTERVAL);
+        while self.has_readers() && started.elapsed() < READERS_WAIT_MAX {
+            thread::sleep(READERS_CHECK_INTERVAL);
         }
     }
 }
 
-/// Creates the first manifest. Fails if there are tables or log segments: then the manifest was lost, and the data must
-/// not be mistaken for leftovers.
-pub(super) fn begin(dir: &Path, flushed: u64) -> Result<(u64, Manifest), EngineError> {
-    let first = Manifest { flushed, ..Manifest::default() };
-    let (tables, log) = (dir.join(TABLES_DIR), log_dir(dir));
-    let make = || -> io::Result<Option<PathBuf>> {
-        for part in [&tables, &log] {
-            fs::create_dir_all(part)?;
-            if fs::read_dir(part)?.next().is_some() {
-                return Ok(Some(part.clone()));
-            }
-        }
-        manifest::remove_others(dir, 0)?;
-        first.write(dir, 1)?;
-        // This makes the name of `dir` durable, in case it was created by this call.
-        dir.parent().filter(|parent| !parent.as_os_str().is_empty()).map_or(Ok(()), sync_dir)?;
-        Ok(None)
-    };
-    match make().map_err(|error| unopenable(dir, &error))? {
-        Some(part) => {
-            Err(EngineError::Damaged(format!("the manifest is missing, and {} is not empty", part.display())))
-        }
-        None => Ok((1, first)),
-    }
-}
-
+/// Returns the directory of the commit log within an engine's directory.
 pub(super) fn log_dir(dir: &Path) -> PathBuf {
     dir.join("log")
 }
 
-fn table_files(dir: &Path) -> io::Result<Vec<u64>> {
-    let mut ids = Vec::new();
-    for entry in fs::read_dir(dir)? {
-        let path = entry?.path();
-        let id = path.file_stem().and_then(|stem| stem.to_str()).and_then(|stem| u64::from_str_radix(stem, 16).ok());
-        ids.extend(id.filter(|&id| path == table::path(dir, id)));
-    }
-    Ok(ids)
+fn includes(sets: &[Arc<Memtables>], memtables: &Arc<Memtables>) -> bool {
+    sets.iter().any(|other| Arc::ptr_eq(other, memtables))
 }
 
-fn with_values(now: &Contents, change: &ValueChange) -> Contents {
-    Contents { values: now.values.changed(change), ..now.clone() }
-}
-
-fn open_values(dir: &Path, list: ValueList, shared: &Arc<TablesShared>) -> Result<Values, EngineError> {
-    let dir = dir.join(TABLES_DIR);
-    let open = |(origins, info)| {
-        let opened = Table::open(&dir, info, Keyspace::Objects, TableKind::Values, shared);
-        let table = opened.map_err(|error| unopenable(&dir, &format!("{error:?}")))?;
-        Ok(ValueTable { origins, table: Arc::new(table) })
-    };
-    let tables = list.tables.into_iter().map(open).collect::<Result<_, EngineError>>()?;
-    Ok(Values { tables, gap: list.gap, is_used: true })
-}
-
-fn open_tables(dir: &Path, manifest: Manifest, shared: &Arc<TablesShared>) -> Result<[Arc<Levels>; 4], EngineError> {
-    let dir = dir.join(TABLES_DIR);
-    let mut all = [const { Vec::new() }; 4];
-    for ((keyspace, levels), into) in Keyspace::ALL.into_iter().zip(manifest.tables).zip(&mut all) {
-        for infos in levels {
-            let open = |info| Table::open(&dir, info, keyspace, TableKind::of(keyspace), shared).map(Arc::new);
-            let tables: Result<Vec<_>, _> = infos.into_iter().map(open).collect();
-            into.push(tables.map_err(|error| unopenable(&dir, &format!("{error:?}")))?);
-        }
-    }
-    Ok(all.map(|levels| {
-        let levels: [Vec<Arc<Table>>; LEVELS] = levels.try_into().ok().expect("invariant: a manifest has all levels");
-        Arc::new(Levels::new(levels))
-    }))
+fn with_value_change(contents: &Contents, change: &ValueChange) -> Contents {
+    Contents { values: contents.values.changed(change), ..contents.clone() }
 }

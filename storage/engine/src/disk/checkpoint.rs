@@ -1,9 +1,10 @@
-//! A consistent copy of the engine's directory, made of hard links. The copy can share the files, because tables and
-//! closed log segments never change, and a segment with a second name is not reused.
+//! Creates a *checkpoint*: a consistent copy of the engine's directory, made of hard links.
 //!
-//! This runs on the writer's thread right after the log was rotated, so that no batch is written meanwhile. The
-//! catalogue stays locked: a log segment is removed only after a manifest that does not need it has been written, and
-//! the copy gets the current manifest.
+//! The copy can share the engine's files, because tables and closed log segments never change, and the file of a
+//! segment is not reused while it has a second name.
+//!
+//! The writer calls [`link`] on its own thread, right after it has closed the current log segment. So all batches are
+//! in tables or closed segments, and no batch is written meanwhile.
 
 use std::fs;
 use std::io;
@@ -11,7 +12,7 @@ use std::path::Path;
 
 use super::catalogue::log_dir;
 use super::core::Core;
-use super::files::sync_dir;
+use super::files::{sync_dir, sync_parent_dir};
 use super::segment;
 
 /// Creates the copy in `dir`.
@@ -19,14 +20,22 @@ use super::segment;
 /// # Errors
 /// `dir` exists or cannot be written. The caller removes what was created.
 pub(super) fn link(core: &Core, dir: &Path) -> io::Result<()> {
+    let copy_log_dir = log_dir(dir);
     fs::create_dir(dir)?;
-    let log = log_dir(dir);
-    fs::create_dir(&log)?;
-    core.catalogue.link(dir, || {
-        for segment in core.log.closed.lock().iter() {
-            fs::hard_link(segment::path(core.log.dir(), segment.id), segment::path(&log, segment.id))?;
-        }
-        sync_dir(&log)
-    })?;
-    dir.parent().filter(|parent| !parent.as_os_str().is_empty()).map_or(Ok(()), sync_dir)
+    fs::create_dir(&copy_log_dir)?;
+
+    // The segments are linked while the catalogue is locked. A segment is removed only after a manifest that does not
+    // need it has been written, so the copy gets the current manifest together with all segments that it needs.
+    core.catalogue.link_into(dir, || link_closed_segments(core, &copy_log_dir))?;
+
+    sync_parent_dir(dir)
+}
+
+fn link_closed_segments(core: &Core, copy_log_dir: &Path) -> io::Result<()> {
+    for segment in core.log.closed.lock().iter() {
+        let original = segment::path(core.log.dir(), segment.id);
+        let link = segment::path(copy_log_dir, segment.id);
+        fs::hard_link(original, link)?;
+    }
+    sync_dir(copy_log_dir)
 }

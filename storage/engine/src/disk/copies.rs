@@ -1,46 +1,58 @@
-//! Decides which copies bypass the commit log (E7, `docs/decisions/0049-copies-bypass-the-log.md`).
+//! Decides when the writer may skip the commit log (`docs/decisions/0049-copies-bypass-the-log.md`).
 //!
-//! A copy that bypasses the log is on disk only after a flush, and the next other write has to wait for that flush. So the
-//! log is bypassed only by a long run of copies, while no client writes.
+//! A *copy* is a batch of rows that arrives in bulk from another node, such as in a partition transfer. It needs no
+//! durability of its own, so it can go straight to the memtables, and is then on disk only after a flush. But a crash
+//! may lose only the last batches (E7), so the next ordinary write has to wait for that flush. The log is therefore
+//! bypassed only by a long run of copies, and only while no client writes.
 
 use std::time::{Duration, Instant};
 
 use super::writer::QueuedBatch;
 use crate::{EngineOptions, Keyspace};
 
-/// Copies take the log for this long after a write of an object or a hint. The next one is likely to follow.
+/// Copies are logged for this long after a client's write, because another one is likely to follow.
 const CLIENTS_STAY_FOR: Duration = Duration::from_secs(10);
-/// A run of copies takes the log until it has filled this fraction of the memtables. A short run needs no flush of its own.
-const RUNS_PER_MEMTABLE: u64 = 16;
+/// A run of copies is logged until it reaches the size of the memtables divided by this. So a short run needs no flush
+/// of its own.
+const LONG_RUN_DIVISOR: u64 = 16;
 
-/// The copies since the last other write.
+/// Tracks the copies since the last batch that was not a copy.
 #[derive(Debug)]
 pub(super) struct CopyRun {
+    /// The size of these copies.
     bytes: u64,
-    bytes_min: u64,
+    /// The size from which the run counts as long.
+    long_run_bytes: u64,
     last_client_write: Option<Instant>,
 }
 
 impl CopyRun {
     pub(super) fn new(options: &EngineOptions) -> Self {
-        Self { bytes: 0, bytes_min: options.memtable_bytes / RUNS_PER_MEMTABLE, last_client_write: None }
+        Self { bytes: 0, long_run_bytes: options.memtable_bytes / LONG_RUN_DIVISOR, last_client_write: None }
     }
 
-    /// Takes the next group. Returns true if it bypasses the log.
+    /// Notes the next group of batches that the writer commits together. Returns true if it may bypass the log.
     pub(super) fn bypasses_log(&mut self, group: &[QueuedBatch], now: Instant) -> bool {
-        let mut others = group.iter().filter(|queued| !queued.is_copy).peekable();
-        if others.peek().is_some() {
-            let mut writes = others.flat_map(|queued| &queued.batch);
-            if writes.any(|write| write.keyspace != Keyspace::Meta) {
+        let has_only_copies = group.iter().all(|queued| queued.is_copy);
+        if !has_only_copies {
+            if group.iter().any(is_client_write) {
                 self.last_client_write = Some(now);
             }
             self.bytes = 0;
             return false;
         }
-        let is_long = self.bytes >= self.bytes_min;
+
+        let is_long_run = self.bytes >= self.long_run_bytes;
         self.bytes += group.iter().map(|queued| queued.bytes).sum::<u64>();
-        is_long && self.last_client_write.is_none_or(|last| now >= last + CLIENTS_STAY_FOR)
+
+        let are_clients_idle = self.last_client_write.is_none_or(|last| now >= last + CLIENTS_STAY_FOR);
+        is_long_run && are_clients_idle
     }
+}
+
+/// True unless the batch is a copy, or has only the node's own metadata.
+fn is_client_write(queued: &QueuedBatch) -> bool {
+    !queued.is_copy && queued.batch.iter().any(|write| write.keyspace != Keyspace::Meta)
 }
 
 #[cfg(test)]

@@ -1,8 +1,13 @@
-//! The tables with rows that cannot be read, because a checksum does not match.
+//! The engine's record of the rows that it cannot read, because a checksum does not match.
 //!
-//! A damaged table stays in place until the store has durably recorded that this node's answers for its keys do not
-//! count ([`Engine::give_up`](crate::Engine::give_up)). Then compaction rewrites the table without the damaged
-//! rows, and the other replicas supply them again.
+//! Damage is repaired in these steps:
+//! 1. A read finds a damaged block, and notes the keys that it may have held in [`Damages`].
+//! 2. The store sees the range in [`Engine::damage`](crate::Engine::damage), and durably records that this node's
+//!    responses for these keys do not count. Until then the damaged table stays in place.
+//! 3. The store *gives up* the range ([`Engine::give_up`](crate::Engine::give_up)).
+//! 4. A compaction rewrites the table without the damaged rows, and the other replicas supply them again.
+//!
+//! An I/O error is not damage, unless it lasts for minutes ([`FailedReads`]).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,12 +25,16 @@ struct DamagedTable {
     is_given_up: bool,
 }
 
-/// The number that stands for the commit log instead of a table. Its damage may affect any key of the keyspace.
-fn log_of(keyspace: Keyspace) -> u64 {
+/// Damage of the commit log may affect any key. It is recorded like a damaged table in each keyspace, under this id.
+fn log_id(keyspace: Keyspace) -> u64 {
     u64::MAX - keyspace as u64
 }
 
-/// One range for each damaged table, and one for each keyspace if the commit log is damaged.
+fn is_log_id(id: u64) -> bool {
+    id > u64::MAX - Keyspace::ALL.len() as u64
+}
+
+/// One key range for each damaged table, by its id, and one for each keyspace if the commit log is damaged.
 #[derive(Debug, Default)]
 pub(super) struct Damages(Mutex<BTreeMap<u64, DamagedTable>>);
 
@@ -33,17 +42,21 @@ impl Damages {
     /// Records that the keys from `first` to `last` cannot be read in this table.
     pub(super) fn note(&self, table: u64, keyspace: Keyspace, first: &[u8], last: &[u8]) {
         let mut tables = self.0.lock();
-        let found = tables.entry(table).or_insert_with(|| {
+        let known = tables.entry(table).or_insert_with(|| {
             tracing::error!(table, ?keyspace, "checksum mismatch: rows of a table cannot be read");
-            let (first, last) = (Bytes::copy_from_slice(first), Some(Bytes::copy_from_slice(last)));
+            let first = Bytes::copy_from_slice(first);
+            let last = Some(Bytes::copy_from_slice(last));
             DamagedTable { damage: Damage { keyspace, first, last }, is_given_up: false }
         });
-        let damage = &mut found.damage;
-        if *first < *damage.first {
-            (damage.first, found.is_given_up) = (Bytes::copy_from_slice(first), false);
+
+        // If the range grows, the store must give it up again, because it has recorded only the smaller range.
+        if *first < *known.damage.first {
+            known.damage.first = Bytes::copy_from_slice(first);
+            known.is_given_up = false;
         }
-        if damage.last.as_ref().is_some_and(|there| **there < *last) {
-            (damage.last, found.is_given_up) = (Some(Bytes::copy_from_slice(last)), false);
+        if known.damage.last.as_ref().is_some_and(|known_last| **known_last < *last) {
+            known.damage.last = Some(Bytes::copy_from_slice(last));
+            known.is_given_up = false;
         }
     }
 
@@ -52,29 +65,40 @@ impl Damages {
         let mut tables = self.0.lock();
         for keyspace in Keyspace::ALL {
             let damage = Damage { keyspace, first: Bytes::new(), last: None };
-            tables.insert(log_of(keyspace), DamagedTable { damage, is_given_up: false });
+            tables.insert(log_id(keyspace), DamagedTable { damage, is_given_up: false });
         }
     }
 
-    /// True if the damage of the commit log was not given up yet.
+    /// True if the commit log has damage that was not given up yet.
     pub(super) fn has_log(&self) -> bool {
-        Keyspace::ALL.iter().any(|&keyspace| self.0.lock().contains_key(&log_of(keyspace)))
+        Keyspace::ALL.iter().any(|&keyspace| self.0.lock().contains_key(&log_id(keyspace)))
     }
 
     /// Returns the damage that was not given up yet.
     pub(super) fn list(&self) -> Vec<Damage> {
-        self.0.lock().values().filter(|found| !found.is_given_up).map(|found| found.damage.clone()).collect()
+        let tables = self.0.lock();
+        tables.values().filter(|table| !table.is_given_up).map(|table| table.damage.clone()).collect()
     }
 
-    /// Marks damage as given up. Returns false if it is not recorded.
+    /// Marks damage as given up. Returns false if no record has exactly this range.
     pub(super) fn give_up(&self, damage: &Damage) -> bool {
         let mut tables = self.0.lock();
-        let log = log_of(damage.keyspace);
-        if tables.get(&log).is_some_and(|found| found.damage == *damage) {
-            return tables.remove(&log).is_some();
+
+        // Damage of the log leaves no table to rewrite, so it is forgotten at once.
+        let log = log_id(damage.keyspace);
+        if tables.get(&log).is_some_and(|known| known.damage == *damage) {
+            tables.remove(&log);
+            return true;
         }
-        let given_up = tables.values_mut().filter(|found| found.damage == *damage);
-        given_up.map(|found| found.is_given_up = true).count() > 0
+
+        let mut is_recorded = false;
+        for table in tables.values_mut() {
+            if table.damage == *damage {
+                table.is_given_up = true;
+                is_recorded = true;
+            }
+        }
+        is_recorded
     }
 
     /// True if the table may be rewritten without the damaged rows.
@@ -84,17 +108,19 @@ impl Damages {
 
     /// Returns the damage of a table if it was given up.
     pub(super) fn given_up(&self, table: u64) -> Option<Damage> {
-        self.0.lock().get(&table).filter(|found| found.is_given_up).map(|found| found.damage.clone())
+        let tables = self.0.lock();
+        let known = tables.get(&table)?;
+        if known.is_given_up { Some(known.damage.clone()) } else { None }
     }
 
-    /// True if there is any damage.
+    /// True if any damage is recorded, whether it was given up or not.
     pub(super) fn any(&self) -> bool {
         !self.0.lock().is_empty()
     }
 
-    /// Forgets tables that no longer exist.
-    pub(super) fn retain(&self, is_there: impl Fn(u64) -> bool) {
-        self.0.lock().retain(|&table, _| table > u64::MAX - Keyspace::ALL.len() as u64 || is_there(table));
+    /// Forgets the tables that no longer exist.
+    pub(super) fn retain(&self, exists: impl Fn(u64) -> bool) {
+        self.0.lock().retain(|&id, _| is_log_id(id) || exists(id));
     }
 
     /// Forgets a table that was removed.
@@ -104,15 +130,17 @@ impl Damages {
 }
 
 /// A block that the disk cannot read for this long counts as damaged. Otherwise one bad sector would keep its table
-/// from being merged forever, and in the end all writes would stop.
+/// from being merged for ever, and in the end all writes would stop.
 const FAILED_FOR: Duration = Duration::from_secs(300);
-/// Maximum number of blocks to track. With more failures, the disk has a larger problem.
+/// The maximum number of blocks to track. With more failures, the disk has a larger problem.
 const FAILED_READS_MAX: usize = 1_024;
 
-/// Blocks that the disk cannot read, by table and offset, with the time of the first failure.
+/// The blocks whose last read gave an I/O error.
 #[derive(Debug, Default)]
 pub(super) struct FailedReads {
+    /// True if `since` has entries. It saves successful reads from taking the lock.
     any: AtomicBool,
+    /// The time of the first failure, by table id and offset.
     since: Mutex<BTreeMap<(u64, u64), Instant>>,
 }
 
@@ -123,17 +151,21 @@ impl FailedReads {
         if since.len() >= FAILED_READS_MAX && !since.contains_key(&block) {
             return false;
         }
+
         self.any.store(true, Ordering::Relaxed);
-        since.entry(block).or_insert_with(Instant::now).elapsed() >= FAILED_FOR
+        let first_failure = since.entry(block).or_insert_with(Instant::now);
+        first_failure.elapsed() >= FAILED_FOR
     }
 
     /// Records a successful read.
     pub(super) fn forget(&self, block: (u64, u64)) {
-        if self.any.load(Ordering::Relaxed) {
-            let mut since = self.since.lock();
-            since.remove(&block);
-            self.any.store(!since.is_empty(), Ordering::Relaxed);
+        if !self.any.load(Ordering::Relaxed) {
+            return;
         }
+
+        let mut since = self.since.lock();
+        since.remove(&block);
+        self.any.store(!since.is_empty(), Ordering::Relaxed);
     }
 }
 

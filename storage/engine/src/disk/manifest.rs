@@ -1,8 +1,10 @@
-//! The manifest: the list of all tables. Each change writes a complete new file `manifest-<number>`. The intact one
-//! with the highest number is used.
+//! Reads and writes the *manifest*: the file that lists all tables of the engine.
+//!
+//! Each flush or compaction writes a complete new file `manifest-<number>`. When the engine opens, it uses the intact
+//! manifest with the highest number. `docs/internals/formats.md` describes the bytes.
 //!
 //! A file that a manifest names is removed only after that manifest is durably gone. So it does not matter which
-//! manifests remain after a crash: each of them is complete together with the commit log.
+//! manifests remain after a crash: each of them, together with the commit log, has all data.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -11,7 +13,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::files::{end_process, retry_or_end, sync_dir, unopenable};
+use super::files::{end_process, remove_if_present, retry_or_end, sync_dir, unopenable};
 use super::levels::LEVELS;
 use super::record::{u32_at, u64_at};
 use super::table::TableInfo;
@@ -19,49 +21,60 @@ use super::values::ValueList;
 use crate::EngineError;
 
 const MAGIC: [u8; 8] = *b"RONDOMAN";
-/// The format in which the value tables follow the list.
+/// The format in which a list of value tables follows the other tables.
 const VERSION: u32 = 3;
-/// The format of an engine that has never kept a value apart. Release f0c303f reads it.
+/// The format of an engine that has never written a value table. Release f0c303f reads it.
 const VERSION_WITHOUT_VALUES: u32 = 2;
-/// Length of the header: magic, version, padding, length of the list, checksum.
+
+// The header begins with the magic. These are the offsets of its other fields.
+const VERSION_AT: usize = 8;
+const LIST_LEN_AT: usize = 16;
+const CHECKSUM_AT: usize = 24;
 const HEADER_BYTES: usize = 32;
+
 const SECTOR_BYTES: usize = 4_096;
 const PREFIX: &str = "manifest-";
 
 /// The content of a manifest.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Manifest {
-    /// All table files have lower numbers.
+    /// All tables have lower ids.
     pub(super) next_id: u64,
     /// All batches up to this number are in tables.
     pub(super) flushed: u64,
-    /// True if the commit log lacked batches that were on disk, and the store has not given them up yet.
+    /// True if the commit log lacked batches that were on disk, and the store has not yet accepted their loss with
+    /// [`Engine::give_up`](crate::Engine::give_up).
     pub(super) log_is_damaged: bool,
     /// The tables by keyspace and level, in the order of [`Levels`](super::levels::Levels).
     pub(super) tables: [[Vec<TableInfo>; LEVELS]; 4],
+    /// The value tables, which hold large values. They are encoded separately, because only format 3 has them.
     #[serde(skip)]
     pub(super) values: Option<ValueList>,
 }
 
 impl Manifest {
+    /// Returns the ids of all tables, including the value tables.
     pub(super) fn table_ids(&self) -> impl Iterator<Item = u64> {
-        let values = self.values.iter().flat_map(|values| &values.tables).map(|(_, table)| table);
-        self.tables.iter().flatten().flatten().chain(values).map(|table| table.id)
+        let level_tables = self.tables.iter().flatten().flatten();
+        let value_tables = self.values.iter().flat_map(|values| &values.tables).map(|(_, table)| table);
+        level_tables.chain(value_tables).map(|table| table.id)
     }
 
-    /// Encodes the list twice, each copy with its own checksum, so that damage to one copy does no harm.
+    /// Encodes the manifest twice, each copy with its own checksum, so that damage to one copy does no harm.
     fn encode(&self) -> Vec<u8> {
         let (version, list) = match &self.values {
             Some(values) => (VERSION, postcard::to_vec(&(self, values))),
             None => (VERSION_WITHOUT_VALUES, postcard::to_vec(self)),
         };
         let list = list.expect("invariant: writing to a vector cannot fail");
+
         let mut copy = vec![0; HEADER_BYTES];
-        copy[..8].copy_from_slice(&MAGIC);
-        copy[8..12].copy_from_slice(&version.to_le_bytes());
-        copy[16..24].copy_from_slice(&(list.len() as u64).to_le_bytes());
-        copy[24..32].copy_from_slice(&xxh3_64(&list).to_le_bytes());
+        copy[..VERSION_AT].copy_from_slice(&MAGIC);
+        copy[VERSION_AT..VERSION_AT + 4].copy_from_slice(&version.to_le_bytes());
+        copy[LIST_LEN_AT..CHECKSUM_AT].copy_from_slice(&(list.len() as u64).to_le_bytes());
+        copy[CHECKSUM_AT..HEADER_BYTES].copy_from_slice(&xxh3_64(&list).to_le_bytes());
         copy.extend_from_slice(&list);
+
         // Each copy starts in a sector of its own.
         copy.resize(copy.len().next_multiple_of(SECTOR_BYTES), 0);
         copy.repeat(2)
@@ -69,24 +82,33 @@ impl Manifest {
 
     /// Returns `None` if neither copy is intact.
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let halves = bytes.split_at(bytes.len() / 2);
-        Self::decode_copy(halves.0).or_else(|| Self::decode_copy(halves.1))
+        let (first_copy, second_copy) = bytes.split_at(bytes.len() / 2);
+        Self::decode_copy(first_copy).or_else(|| Self::decode_copy(second_copy))
     }
 
     fn decode_copy(copy: &[u8]) -> Option<Self> {
-        let (header, list) = copy.split_at_checked(HEADER_BYTES)?;
-        let list = list.get(..usize::try_from(u64_at(header, 16)).ok()?)?;
-        let is_whole = u64_at(header, 24) == xxh3_64(list) && header[..8] == MAGIC;
-        let (manifest, rest) = is_whole.then(|| postcard::take_from_bytes(list).ok()).flatten()?;
-        // The checksum does not cover the version, so the rest must agree with it.
-        match u32_at(header, 8) {
-            VERSION => Some(Self { values: Some(postcard::from_bytes(rest).ok()?), ..manifest }),
+        let (header, padded_list) = copy.split_at_checked(HEADER_BYTES)?;
+        let list_len = usize::try_from(u64_at(header, LIST_LEN_AT)).ok()?;
+        let list = padded_list.get(..list_len)?;
+        if !header.starts_with(&MAGIC) || u64_at(header, CHECKSUM_AT) != xxh3_64(list) {
+            return None;
+        }
+
+        let (manifest, rest) = postcard::take_from_bytes(list).ok()?;
+
+        // The checksum does not cover the version, so the rest of the list must agree with it. Otherwise a flipped bit
+        // could make the value tables disappear.
+        match u32_at(header, VERSION_AT) {
+            VERSION => {
+                let values = postcard::from_bytes(rest).ok()?;
+                Some(Self { values: Some(values), ..manifest })
+            }
             VERSION_WITHOUT_VALUES if rest.is_empty() => Some(manifest),
             _ => None,
         }
     }
 
-    /// Writes the manifest durably as number `number`.
+    /// Writes the manifest durably under this number.
     ///
     /// # Errors
     /// The disk returned an error. The file may exist until [`remove_failed`] has removed it.
@@ -94,9 +116,10 @@ impl Manifest {
         let mut file = File::create_new(path(dir, number))?;
         file.write_all(&self.encode())?;
         file.sync_all()?;
+
         if let Err(error) = sync_dir(dir) {
-            // The manifest may or may not survive a power loss, and no later sync can tell. Both manifests are
-            // complete.
+            // The new manifest may or may not survive a power loss, and no later sync can tell. Ending the process is
+            // safe, because both the old and the new manifest still have all their files.
             end_process(&format!("cannot make a manifest durable: {error}"));
         }
         Ok(())
@@ -108,40 +131,46 @@ impl Manifest {
     /// [`EngineError::Damaged`]: there are manifests, but none is intact. [`EngineError::Unopenable`]: the disk
     /// returned an error, or the manifest has a later format.
     pub(super) fn read(dir: &Path) -> Result<Option<(u64, Self)>, EngineError> {
-        let mut numbers = numbers(dir).map_err(|error| unopenable(dir, &error))?;
-        numbers.sort_unstable_by(|a, b| b.cmp(a));
-        for &number in &numbers {
+        let mut newest_first = numbers_in(dir).map_err(|error| unopenable(dir, &error))?;
+        newest_first.sort_unstable_by(|a, b| b.cmp(a));
+        let Some(&newest) = newest_first.first() else { return Ok(None) };
+
+        for number in newest_first {
             let path = path(dir, number);
             let bytes = fs::read(&path).map_err(|error| unopenable(&path, &error))?;
+
             if let Some(version) = later_version(&bytes) {
                 let reason =
                     format!("its format is {version}, this release reads up to {VERSION}: use a later release");
                 return Err(unopenable(&path, &reason));
             }
+
             if let Some(manifest) = Self::decode(&bytes) {
                 return Ok(Some((number, manifest)));
             }
             tracing::warn!(path = %path.display(), "a manifest is damaged; an earlier one is used if there is one");
         }
-        match numbers.first() {
-            None => Ok(None),
-            Some(&number) => Err(EngineError::Damaged(format!("all manifests up to {}", path(dir, number).display()))),
-        }
+
+        Err(EngineError::Damaged(format!("all manifests up to {}", path(dir, newest).display())))
     }
 }
 
-/// Returns the format version of the engine's files if it is later than this release's.
+/// Returns the format version of a manifest if it is later than this release can read.
 fn later_version(bytes: &[u8]) -> Option<u32> {
-    let header = bytes.get(..12).filter(|header| header[..8] == MAGIC)?;
-    Some(u32_at(header, 8)).filter(|&version| version > VERSION)
+    let magic_and_version = bytes.get(..VERSION_AT + 4)?;
+    if !magic_and_version.starts_with(&MAGIC) {
+        return None;
+    }
+
+    let version = u32_at(magic_and_version, VERSION_AT);
+    if version > VERSION { Some(version) } else { None }
 }
 
-/// Durably removes a manifest whose write failed, or ends the process. Otherwise the next start could use it.
+/// Durably removes a manifest whose write has failed, so that the next start cannot use it. Ends the process if that is
+/// impossible.
 pub(super) fn remove_failed(dir: &Path, number: u64) {
-    retry_or_end("remove a manifest that could not be written", || match fs::remove_file(path(dir, number)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    });
+    retry_or_end("remove a manifest that could not be written", || remove_if_present(&path(dir, number)));
+
     if let Err(error) = sync_dir(dir) {
         end_process(&format!("cannot remove a manifest that could not be written: {error}"));
     }
@@ -152,8 +181,10 @@ pub(super) fn remove_failed(dir: &Path, number: u64) {
 /// # Errors
 /// The disk returned an error.
 pub(super) fn remove_others(dir: &Path, number: u64) -> io::Result<()> {
-    for other in numbers(dir)?.into_iter().filter(|&other| other != number) {
-        fs::remove_file(path(dir, other))?;
+    for other in numbers_in(dir)? {
+        if other != number {
+            fs::remove_file(path(dir, other))?;
+        }
     }
     sync_dir(dir)
 }
@@ -162,12 +193,16 @@ fn path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{PREFIX}{number:016x}"))
 }
 
-fn numbers(dir: &Path) -> io::Result<Vec<u64>> {
+/// Returns the numbers of the manifests in a directory, in no particular order.
+fn numbers_in(dir: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
+
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
-        let number = name.to_str().and_then(|name| name.strip_prefix(PREFIX));
-        numbers.extend(number.and_then(|number| u64::from_str_radix(number, 16).ok()));
+        let Some(digits) = name.to_str().and_then(|name| name.strip_prefix(PREFIX)) else { continue };
+        if let Ok(number) = u64::from_str_radix(digits, 16) {
+            numbers.push(number);
+        }
     }
     Ok(numbers)
 }

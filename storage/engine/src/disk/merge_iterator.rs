@@ -1,4 +1,5 @@
-//! Merges several ordered sources of rows into one.
+//! Merges several sorted sources of rows into one sorted stream, in which each key has only its newest row. Scans,
+//! flushes and compactions use it to read memtables and tables as one.
 
 use std::iter::Peekable;
 
@@ -7,12 +8,13 @@ use crate::Order;
 
 /// Returns each key once. If several sources have a key, the row of the first source is used.
 pub(super) struct MergeIterator<'a> {
+    /// Newest first.
     sources: Vec<Peekable<Source<'a>>>,
     order: Order,
 }
 
 impl<'a> MergeIterator<'a> {
-    /// The newest source comes first.
+    /// Merges sources whose keys ascend. The newest source must come first.
     pub(super) fn new(sources: impl IntoIterator<Item = Source<'a>>) -> Self {
         Self::in_order(Order::Ascending, sources)
     }
@@ -22,19 +24,25 @@ impl<'a> MergeIterator<'a> {
         Self { sources: sources.into_iter().map(Iterator::peekable).collect(), order }
     }
 
-    /// Returns the index of the next source: one that failed, or the one whose key comes first.
-    fn first(&mut self) -> Option<usize> {
-        let mut first: Option<(usize, &[u8])> = None;
-        for (at, source) in self.sources.iter_mut().enumerate() {
-            match source.peek() {
-                Some(Err(_)) => return Some(at),
-                Some(Ok(row)) if first.is_none_or(|(_, key)| self.order.compare(&*row.key, key).is_lt()) => {
-                    first = Some((at, &row.key))
-                }
-                Some(Ok(_)) | None => {}
+    /// Returns the index of the source from which the next item comes, or `None` if all have ended.
+    fn next_source(&mut self) -> Option<usize> {
+        let mut best: Option<(usize, &[u8])> = None;
+
+        for (index, source) in self.sources.iter_mut().enumerate() {
+            let row = match source.peek() {
+                Some(Ok(row)) => row,
+                // An error comes first, because the unreadable rows may hide the next rows of other sources.
+                Some(Err(_)) => return Some(index),
+                None => continue,
+            };
+
+            // Among equal keys, the newer source stays the best.
+            let comes_first = best.is_none_or(|(_, best_key)| self.order.compare(&*row.key, best_key).is_lt());
+            if comes_first {
+                best = Some((index, &row.key));
             }
         }
-        first.map(|(at, _)| at)
+        best.map(|(index, _)| index)
     }
 }
 
@@ -42,15 +50,16 @@ impl Iterator for MergeIterator<'_> {
     type Item = Result<Row, ReadError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let at = self.first()?;
-        let row = self.sources[at].next()?;
-        if let Ok(row) = &row {
-            // An error stays in its source and is returned next.
-            for source in &mut self.sources[at + 1..] {
-                source.next_if(|other| other.as_ref().is_ok_and(|it| it.key == row.key));
+        let index = self.next_source()?;
+        let item = self.sources[index].next()?;
+
+        // Skip the rows of the same key in older sources. An error stays in its source, and is returned next.
+        if let Ok(row) = &item {
+            for older_source in &mut self.sources[index + 1..] {
+                older_source.next_if(|older| older.as_ref().is_ok_and(|older| older.key == row.key));
             }
         }
-        Some(row)
+        Some(item)
     }
 }
 

@@ -1,22 +1,28 @@
-//! Rows of memtables and tables, and the errors of reading them.
+//! The types that all readers of memtables and tables share: a row, a stream of rows, the errors of a read, and
+//! whether a read may wait for the disk.
 
 use bytes::Bytes;
 
 use crate::EngineError;
 
-/// The latest row of a key in a memtable or table.
+/// The latest row of a key in one memtable or table. It hides the rows of the same key in older tables.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Row {
     pub(super) key: Bytes,
-    /// `None`: the row was removed. A removal hides the rows of the key in deeper tables.
+    /// `None` marks the key as removed. Such a row is called a *removal*.
     pub(super) value: Option<Bytes>,
-    /// True if `value` is a [`Reference`](super::values::Reference) to the value.
+    /// True if the value is large and stored elsewhere, and `value` is only a [`Reference`](super::values::Reference).
     pub(super) is_reference: bool,
 }
 
 impl Row {
     pub(super) fn new(key: Bytes, value: Option<Bytes>) -> Self {
         Self { key, value, is_reference: false }
+    }
+
+    /// The size of the key and of the value or reference.
+    pub(super) fn payload_bytes(&self) -> usize {
+        self.key.len() + self.value.as_ref().map_or(0, Bytes::len)
     }
 }
 
@@ -32,8 +38,8 @@ pub(super) enum ReadError {
 }
 
 impl From<ReadError> for EngineError {
-    fn from(unread: ReadError) -> Self {
-        match unread {
+    fn from(error: ReadError) -> Self {
+        match error {
             ReadError::NeedsDisk => Self::Read("the caller does not wait for the disk".to_owned()),
             ReadError::Disk(reason) => Self::Read(reason),
             ReadError::Damaged(reason) => Self::Damaged(reason),
@@ -50,5 +56,10 @@ pub(super) enum IoMode {
     Blocking,
 }
 
-/// Rows in key order, each key once. After an error the source continues behind the rows that it could not read.
+/// Rows in key order, each key once. After an error, the source continues after the rows that it could not read.
 pub(super) type Source<'a> = Box<dyn Iterator<Item = Result<Row, ReadError>> + 'a>;
+
+/// Returns the lowest key that is greater than `key`.
+pub(super) fn key_after(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}

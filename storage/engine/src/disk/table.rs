@@ -1,6 +1,19 @@
-//! Tables: immutable files of rows in key order. Each table has an index of two levels. The top of the index is in
-//! memory and leads to a part of the index, which leads to the block with the row. `docs/internals/formats.md` describes the
-//! bytes.
+//! A *table* (SSTable) is an immutable file of rows in key order. This file opens tables and looks up single keys.
+//!
+//! The rows are stored in *blocks* of about 4 KiB, each with its own checksum. They are found through an index of two
+//! levels, whose pieces are blocks too:
+//!
+//! ```text
+//! top of the index  →  a part of the index  →  a block of rows
+//! (in memory)          (in the block cache)    (in the kernel's page cache)
+//! ```
+//!
+//! Each entry of the index has the position of a block, and a key that is greater than all keys in that block. So the
+//! first entry whose key is greater than the wanted key leads to it. A footer at the end of the file locates the top of
+//! the index and the Bloom filter. `docs/internals/formats.md` describes the bytes.
+//!
+//! If a block is damaged, the read fails, and reports the keys that the block may have held to the engine's list of
+//! damage. The other blocks stay readable.
 
 mod block;
 mod descending;
@@ -17,6 +30,7 @@ mod values;
 mod writer;
 
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,41 +57,50 @@ use crate::Keyspace;
 
 const MAGIC: [u8; 8] = *b"RONDOTAB";
 const VERSION: u32 = 1;
-/// Overhead of a part of the index in the cache.
-const ENTRY_BYTES: u64 = 128;
+/// The size at which a block of rows or a part of the index is full.
+const BLOCK_BYTES: usize = 4 << 10;
+/// What an entry of the block cache takes in addition to its block.
+const CACHE_OVERHEAD_BYTES: u64 = 128;
+
+/// Identifies a block within the engine: the id of its table, and its offset in the file.
+type BlockId = (u64, u64);
 
 /// The entry of a table in the manifest.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct TableInfo {
     /// Names the file. Never reused in a directory.
     pub(super) id: u64,
+    /// The lowest key.
     pub(super) first: Vec<u8>,
+    /// The highest key.
     pub(super) last: Vec<u8>,
-    /// Length of the file.
+    /// The length of the file.
     pub(super) bytes: u64,
+    /// The number of rows, including removals.
     pub(super) rows: u64,
-    /// Number of rows that mark a removed key.
+    /// The number of rows that mark a removed key.
     pub(super) removals: u64,
 }
 
-/// How the rows of a keyspace are usually read.
+/// How a table is usually read, which decides whether it has a Bloom filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TableKind {
-    /// One key at a time. A bloom filter in memory tells which keys a table does not have.
-    OneByOne,
+    /// One key at a time. A Bloom filter in memory tells which keys the table does not have.
+    PointLookups,
     /// In ranges, for which a filter is useless.
-    InRanges,
-    /// By references, which lead only to keys that the table has.
+    RangeScans,
+    /// A value table, with one large value in each block. It is read through references in other tables, which lead
+    /// only to keys that it has.
     Values,
 }
 
 impl TableKind {
     pub(super) fn of(keyspace: Keyspace) -> Self {
-        if keyspace == Keyspace::Objects { Self::OneByOne } else { Self::InRanges }
+        if keyspace == Keyspace::Objects { Self::PointLookups } else { Self::RangeScans }
     }
 
     fn has_filter(self) -> bool {
-        self == Self::OneByOne
+        self == Self::PointLookups
     }
 }
 
@@ -85,7 +108,7 @@ pub(super) fn path(dir: &Path, id: u64) -> PathBuf {
     dir.join(format!("{id:016x}.table"))
 }
 
-/// The end of a table. It has a fixed length and locates the filter and the top of the index.
+/// The end of a table. It has a fixed length, and locates the filter and the top of the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Footer {
     filter: BlockHandle,
@@ -95,70 +118,98 @@ struct Footer {
 impl Footer {
     const BYTES: usize = 48;
 
-    fn encode(self, table: u64) -> [u8; Self::BYTES] {
+    // The footer begins with the magic. These are its other fields.
+    const VERSION_FIELD: Range<usize> = 8..12;
+    const FILTER_FIELD: Range<usize> = 16..28;
+    const TOP_FIELD: Range<usize> = 28..40;
+    const CHECKSUM_AT: usize = 40;
+
+    fn encode(self, table_id: u64) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
-        bytes[..8].copy_from_slice(&MAGIC);
-        bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
-        bytes[16..28].copy_from_slice(&self.filter.encode());
-        bytes[28..40].copy_from_slice(&self.top.encode());
-        let checksum = xxh3_64_with_seed(&bytes[..40], table);
-        bytes[40..].copy_from_slice(&checksum.to_le_bytes());
+        bytes[..MAGIC.len()].copy_from_slice(&MAGIC);
+        bytes[Self::VERSION_FIELD].copy_from_slice(&VERSION.to_le_bytes());
+        bytes[Self::FILTER_FIELD].copy_from_slice(&self.filter.encode());
+        bytes[Self::TOP_FIELD].copy_from_slice(&self.top.encode());
+
+        let checksum = xxh3_64_with_seed(&bytes[..Self::CHECKSUM_AT], table_id);
+        bytes[Self::CHECKSUM_AT..].copy_from_slice(&checksum.to_le_bytes());
         bytes
     }
 
-    fn decode(bytes: &[u8], table: u64) -> Option<Self> {
-        let is_whole = bytes.len() == Self::BYTES && u64_at(bytes, 40) == xxh3_64_with_seed(&bytes[..40], table);
-        let is_known = is_whole && bytes[..8] == MAGIC && u32_at(bytes, 8) == VERSION;
-        is_known.then(|| Self { filter: BlockHandle::decode(&bytes[16..28]), top: BlockHandle::decode(&bytes[28..40]) })
+    /// Returns `None` if the footer is damaged, belongs to another table, or has an unknown format.
+    fn decode(bytes: &[u8], table_id: u64) -> Option<Self> {
+        if bytes.len() != Self::BYTES {
+            return None;
+        }
+        if u64_at(bytes, Self::CHECKSUM_AT) != xxh3_64_with_seed(&bytes[..Self::CHECKSUM_AT], table_id) {
+            return None;
+        }
+        if !bytes.starts_with(&MAGIC) || u32_at(bytes, Self::VERSION_FIELD.start) != VERSION {
+            return None;
+        }
+
+        let filter = BlockHandle::decode(&bytes[Self::FILTER_FIELD]);
+        let top = BlockHandle::decode(&bytes[Self::TOP_FIELD]);
+        Some(Self { filter, top })
     }
 }
 
 /// State shared by all tables of an engine.
 pub(super) struct TablesShared {
-    /// The block cache. It holds parts of indexes. Rows are cached by the kernel's page cache.
-    parts: Cache<(u64, u64), Block, Weight>,
+    /// The block cache. It holds only parts of indexes, because rows are cached by the kernel's page cache.
+    index_parts: Cache<BlockId, Block, BlockWeighter>,
     pub(super) damages: Damages,
+    /// The reads that are in progress and may wait for the disk.
     pub(super) reads: Arc<PendingCalls>,
-    refusals: FailedReads,
+    failed_reads: FailedReads,
     values: SharedValues,
 }
 
 #[derive(Clone)]
-struct Weight;
+struct BlockWeighter;
 
-impl Weighter<(u64, u64), Block> for Weight {
-    fn weight(&self, _: &(u64, u64), part: &Block) -> u64 {
-        ENTRY_BYTES + part.bytes() as u64
+impl Weighter<BlockId, Block> for BlockWeighter {
+    fn weight(&self, _: &BlockId, part: &Block) -> u64 {
+        CACHE_OVERHEAD_BYTES + part.bytes() as u64
     }
 }
 
 impl TablesShared {
     pub(super) fn new(cache_bytes: u64) -> Self {
-        let parts = usize::try_from(cache_bytes / (4 << 10)).unwrap_or(usize::MAX);
+        let expected_parts = usize::try_from(cache_bytes / BLOCK_BYTES as u64).unwrap_or(usize::MAX);
         Self {
-            parts: Cache::with_weighter(parts, cache_bytes, Weight),
+            index_parts: Cache::with_weighter(expected_parts, cache_bytes, BlockWeighter),
             damages: Damages::default(),
             reads: Arc::default(),
-            refusals: FailedReads::default(),
+            failed_reads: FailedReads::default(),
             values: SharedValues::default(),
         }
     }
 }
 
+/// A table that is open for reading.
 pub(super) struct Table {
     pub(super) info: TableInfo,
     keyspace: Keyspace,
     kind: TableKind,
     shared: Arc<TablesShared>,
     has_damage: AtomicBool,
-    /// `None`: the file is missing, or its footer, filter or top of the index is damaged.
+    /// `None` if no row can be read: the file is missing, or its footer, filter or top of the index is damaged.
     content: Option<TableContent>,
 }
 
+/// The file of a table, and what is always kept in memory.
 struct TableContent {
     file: TableFile,
+    /// The top of the index.
     top: Block,
     filter: Option<Filter>,
+}
+
+/// The lowest and the highest key that a block may have. These keys become unknown if the block is damaged.
+struct KeyBounds {
+    first: Vec<u8>,
+    last: Vec<u8>,
 }
 
 impl Table {
@@ -178,10 +229,11 @@ impl Table {
             Err(ReadError::Damaged(_)) => None,
             Err(error) => return Err(error),
         };
+
         let table =
             Self { info, keyspace, kind, shared: Arc::clone(shared), has_damage: AtomicBool::new(false), content };
-        if table.content.is_none() {
-            table.damaged(&table.info.first, &table.info.last);
+        if !table.is_whole() {
+            table.report_all_damaged();
         }
         Ok(table)
     }
@@ -191,7 +243,7 @@ impl Table {
         self.content.is_some()
     }
 
-    /// True if a read has found damage. This stays so after the table was replaced.
+    /// True if a read has found damage. Unlike the engine's list of damage, this stays so after the table was replaced.
     pub(super) fn has_damage(&self) -> bool {
         self.has_damage.load(Ordering::SeqCst)
     }
@@ -206,79 +258,106 @@ impl Table {
         *self.info.first <= *last && *first <= *self.info.last
     }
 
-    /// Returns the row of the key in this table.
+    /// Returns the row of the key in this table. `hash` must be the hash of the key.
     pub(super) fn get(&self, key: &[u8], hash: KeyHash, mode: IoMode) -> Result<Option<Row>, ReadError> {
         if !self.spans(key) {
             return Ok(None);
         }
-        let Some(TableContent { top, filter, .. }) = &self.content else {
-            return Err(self.damaged(&self.info.first, &self.info.last));
-        };
+
+        let TableContent { top, filter, .. } = self.intact_content()?;
         if filter.as_ref().is_some_and(|filter| !filter.may_have(hash)) {
             return Ok(None);
         }
-        let part_at = top.upper_bound(key);
-        let part = self.part(top, part_at, mode)?;
-        let block_at = part.upper_bound(key);
-        let block = self.block(part.place(block_at), mode, || self.key_bounds(top, part_at, &part, block_at))?;
+
+        let part_number = top.upper_bound(key);
+        let part = self.index_part(top, part_number, mode)?;
+
+        let block_number = part.upper_bound(key);
+        let bounds = || self.block_bounds(top, part_number, &part, block_number);
+        let block = self.read_block(part.place(block_number), mode, bounds)?;
+
         let row = block.lower_bound(key);
-        Ok((row < block.rows() && block.key(row) == key).then(|| block.row(row)))
+        let is_found = row < block.rows() && block.key(row) == key;
+        if is_found { Ok(Some(block.row(row))) } else { Ok(None) }
     }
 
+    /// Fails, and reports the damage, if no row of the table can be read.
+    fn intact_content(&self) -> Result<&TableContent, ReadError> {
+        self.content.as_ref().ok_or_else(|| self.report_all_damaged())
+    }
+
+    /// Returns the top of the index. Fails like [`intact_content`](Self::intact_content).
     fn top(&self) -> Result<&Block, ReadError> {
-        let top = self.content.as_ref().map(|content| &content.top);
-        top.ok_or_else(|| self.damaged(&self.info.first, &self.info.last))
+        Ok(&self.intact_content()?.top)
     }
 
-    /// Returns a part of the index, from the cache if possible.
-    fn part(&self, top: &Block, at: usize, mode: IoMode) -> Result<Block, ReadError> {
-        let place = top.place(at);
-        let name = (self.info.id, place.offset);
-        if let Some(part) = self.shared.parts.get(&name) {
+    /// Returns the part of the index to which an entry of the top leads, from the block cache if possible.
+    fn index_part(&self, top: &Block, part_number: usize, mode: IoMode) -> Result<Block, ReadError> {
+        let place = top.place(part_number);
+        let block_id = self.block_id(place);
+        if let Some(part) = self.shared.index_parts.get(&block_id) {
             return Ok(part);
         }
-        let keys = || (self.start_of_part(top, at), top.key(at).to_vec());
-        let part = self.block(place, mode, keys)?;
-        self.shared.parts.insert(name, part.clone());
+
+        let bounds = || KeyBounds { first: self.start_of_part(top, part_number), last: top.key(part_number).to_vec() };
+        let part = self.read_block(place, mode, bounds)?;
+
+        self.shared.index_parts.insert(block_id, part.clone());
         Ok(part)
     }
 
-    /// Reads a block. `keys` returns the first and the last key that are unknown if the block is damaged.
-    fn block(
+    /// Reads and verifies a block. If it is damaged, `bounds` is called to find out which keys to report.
+    fn read_block(
         &self,
         place: BlockHandle,
         mode: IoMode,
-        keys: impl FnOnce() -> (Vec<u8>, Vec<u8>),
+        bounds: impl FnOnce() -> KeyBounds,
     ) -> Result<Block, ReadError> {
         let content = self.content.as_ref().expect("invariant: a place comes from the index of this table");
-        let (refusals, name) = (&self.shared.refusals, (self.info.id, place.offset));
-        let block = match content.file.read(place.offset, place.len as usize, mode) {
+        let failed_reads = &self.shared.failed_reads;
+        let block_id = self.block_id(place);
+
+        let intact_block = match content.file.read(place.offset, place.len as usize, mode) {
             Ok(stored) => {
-                refusals.forget(name);
+                failed_reads.forget(block_id);
                 Block::open(&stored, self.info.id, place)
             }
             Err(ReadError::Damaged(_)) => None,
-            Err(ReadError::Disk(_)) if refusals.is_permanent(name) => None,
+            // An I/O error counts as damage once it has lasted for minutes.
+            Err(ReadError::Disk(_)) if failed_reads.is_permanent(block_id) => None,
             Err(error) => return Err(error),
         };
-        block.ok_or_else(|| {
-            let (first, last) = keys();
-            self.damaged(&first, &last)
-        })
+
+        let Some(block) = intact_block else {
+            let KeyBounds { first, last } = bounds();
+            return Err(self.report_damage(&first, &last));
+        };
+        Ok(block)
     }
 
-    /// Returns a lower bound for the keys of a part.
-    fn start_of_part(&self, top: &Block, part_at: usize) -> Vec<u8> {
-        part_at.checked_sub(1).map_or_else(|| self.info.first.clone(), |before| top.key(before).to_vec())
+    fn block_id(&self, place: BlockHandle) -> BlockId {
+        (self.info.id, place.offset)
     }
 
-    /// Returns the range of keys that a block may have.
-    fn key_bounds(&self, top: &Block, part_at: usize, part: &Block, block_at: usize) -> (Vec<u8>, Vec<u8>) {
-        let first = block_at.checked_sub(1).map(|before| part.key(before).to_vec());
-        (first.unwrap_or_else(|| self.start_of_part(top, part_at)), part.key(block_at).to_vec())
+    /// Returns a lower bound for the keys to which a part of the index leads.
+    fn start_of_part(&self, top: &Block, part_number: usize) -> Vec<u8> {
+        if part_number == 0 { self.info.first.clone() } else { top.key(part_number - 1).to_vec() }
     }
 
-    fn damaged(&self, first: &[u8], last: &[u8]) -> ReadError {
+    /// Returns the keys that a block of rows may have. They lie between the previous entry of the index and its own.
+    fn block_bounds(&self, top: &Block, part_number: usize, part: &Block, block_number: usize) -> KeyBounds {
+        let first =
+            if block_number == 0 { self.start_of_part(top, part_number) } else { part.key(block_number - 1).to_vec() };
+        KeyBounds { first, last: part.key(block_number).to_vec() }
+    }
+
+    /// Records that no row of the table can be read, and returns the error for the reader.
+    fn report_all_damaged(&self) -> ReadError {
+        self.report_damage(&self.info.first, &self.info.last)
+    }
+
+    /// Records that the keys from `first` to `last` cannot be read, and returns the error for the reader.
+    fn report_damage(&self, first: &[u8], last: &[u8]) -> ReadError {
         self.has_damage.store(true, Ordering::SeqCst);
         self.shared.damages.note(self.info.id, self.keyspace, first, last);
         ReadError::Damaged(format!("checksum mismatch in table {:x}", self.info.id))
@@ -287,21 +366,28 @@ impl Table {
 
 impl TableContent {
     fn open(path: &Path, info: &TableInfo, kind: TableKind, shared: &TablesShared) -> Result<Self, ReadError> {
-        let damaged = || ReadError::Damaged(format!("the footer, filter or index of {} is damaged", path.display()));
         let file = TableFile::open(path, shared.reads.clone()).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => ReadError::Damaged(format!("{} is missing", path.display())),
             _ => ReadError::Disk(format!("{}: {error}", path.display())),
         })?;
-        let end = info.bytes.checked_sub(Footer::BYTES as u64).ok_or_else(damaged)?;
-        let footer = Footer::decode(&file.read(end, Footer::BYTES, IoMode::Blocking)?, info.id).ok_or_else(damaged)?;
         let read = |place: BlockHandle| file.read(place.offset, place.len as usize, IoMode::Blocking);
-        let top = Block::open(&read(footer.top)?, info.id, footer.top).ok_or_else(damaged)?;
+        let damaged = || ReadError::Damaged(format!("the footer, filter or index of {} is damaged", path.display()));
+
+        let footer_offset = info.bytes.checked_sub(Footer::BYTES as u64).ok_or_else(damaged)?;
+        let stored_footer = file.read(footer_offset, Footer::BYTES, IoMode::Blocking)?;
+        let footer = Footer::decode(&stored_footer, info.id).ok_or_else(damaged)?;
+
+        let stored_top = read(footer.top)?;
+        let top = Block::open(&stored_top, info.id, footer.top).ok_or_else(damaged)?;
+
         let filter = if kind.has_filter() {
-            let bits = unseal(&read(footer.filter)?, info.id, footer.filter).ok_or_else(damaged)?;
+            let stored_filter = read(footer.filter)?;
+            let bits = unseal(&stored_filter, info.id, footer.filter).ok_or_else(damaged)?;
             Some(Filter::of(bits).ok_or_else(damaged)?)
         } else {
             None
         };
+
         Ok(Self { file, top, filter })
     }
 }

@@ -1,11 +1,16 @@
-//! Large values of objects are kept apart from their keys, so that merges do not copy them (WiscKey: Lu and others, 2016).
+//! Keeps large values of objects apart from their keys, so that merges do not copy them (WiscKey: Lu and others, 2016;
+//! `docs/decisions/0075-value-tables.md`). This file has the list of the tables with such values, and reads from them.
 //!
-//! A **value table** is a table with one value in each block. The row in the levels is a [`Reference`], which names the
-//! value's **origin**: the value table that it was first written to. Rewriting neighbouring value tables without their
-//! garbage gives one table for all of their origins, so no reference has to change.
+//! A **value table** is a table with one value in each block. The key's row in the levels holds a [`Reference`] to the
+//! value, and a **summary**: a short extract, such as the object's digest, that saves many readers from reading it.
 //!
-//! A value is **live** if the newest row of its key in the levels refers to it. Rows in memtables do not count, because a
-//! crash may lose them. A hidden reference may lead nowhere. A visible one does so only in the [`Gap`].
+//! A reference names the value's **origin**: the id of the value table to which it was first written. When neighbouring
+//! value tables are rewritten without their garbage, the one new table stands for their whole range of origins. So no
+//! reference ever has to change.
+//!
+//! A value is **live** if the newest row of its key in the levels refers to it, and a rewrite keeps only live values.
+//! Rows in memtables do not count, because a crash may lose them. A reference in an older row may therefore lead
+//! nowhere. One in the newest row does so only after damage ([`LostRange`]).
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -20,103 +25,132 @@ use crate::{Scanned, SizeInSummary};
 /// Values of this size and more are kept apart. A smaller one would gain little, and cost a second read.
 pub(super) const APART_BYTES_MIN: usize = 2 << 10;
 
-/// What the levels have in place of a large value. The value's summary follows it in the row.
+/// What a row in the levels has in place of a large value. The value's summary follows it in the row.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Reference {
+    /// The id of the value table to which the value was first written.
     pub(super) origin: u64,
-    /// The value's block, as long as the table `origin` exists.
+    /// The value's block in that table. After a rewrite, the value must be looked up by its key instead.
     pub(super) place: BlockHandle,
 }
 
 impl Reference {
-    pub(super) fn row(self, key: Bytes, summary: &[u8]) -> Row {
+    pub(super) fn into_row(self, key: Bytes, summary: &[u8]) -> Row {
         let mut value = postcard::to_vec(&self).expect("invariant: writing to a vector cannot fail");
         value.extend_from_slice(summary);
         Row { key, value: Some(value.into()), is_reference: true }
     }
 
-    /// Returns the reference in a row and the summary, or `None` if the row has a value or is a removal.
+    /// Returns the reference in a row and the summary, or `None` if the row has its own value or is a removal.
     pub(super) fn of(row: &Row) -> Result<Option<(Self, Bytes)>, ReadError> {
-        let Some(encoded) = row.value.as_ref().filter(|_| row.is_reference) else { return Ok(None) };
+        if !row.is_reference {
+            return Ok(None);
+        }
+        let Some(encoded) = &row.value else { return Ok(None) };
+
         let (reference, summary) = postcard::take_from_bytes(encoded)
             .map_err(|error| ReadError::Damaged(format!("a reference to a value is invalid: {error}")))?;
         Ok(Some((reference, encoded.slice_ref(summary))))
     }
 }
 
-/// The references that may lead nowhere, because damaged rows were given up: either their values, or newer rows that hid
-/// them. Such a reference counts as a removal.
+/// The keys whose references may lead nowhere, because a compaction has dropped damaged rows. Either the value itself
+/// was dropped, or a newer row was, which has uncovered an old reference. Such a reference counts as a removal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Gap {
+pub(super) struct LostRange {
     pub(super) first: Vec<u8>,
     pub(super) last: Vec<u8>,
-    /// Values with this or a later origin were written after the loss.
+    /// Values with this or a later origin were written after the loss, and are not affected.
     pub(super) before: u64,
 }
 
-impl Gap {
-    /// Returns the smallest gap that includes both.
-    pub(super) fn with(self, other: Option<Self>) -> Self {
-        let Some(Self { first, last, before }) = other else { return self };
-        Self { first: self.first.min(first), last: self.last.max(last), before: self.before.max(before) }
+impl LostRange {
+    /// Returns the smallest range that includes both.
+    pub(super) fn union(self, other: Option<Self>) -> Self {
+        let Some(other) = other else { return self };
+        Self {
+            first: self.first.min(other.first),
+            last: self.last.max(other.last),
+            before: self.before.max(other.before),
+        }
     }
 }
 
-/// A table with the live values of these origins, and garbage.
+/// A table that has all live values of a range of origins, and may have garbage.
 #[derive(Clone)]
 pub(super) struct ValueTable {
     pub(super) origins: RangeInclusive<u64>,
     pub(super) table: Arc<Table>,
 }
 
-/// The value tables in a manifest.
+/// The value tables as the manifest stores them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ValueList {
+    /// Each table with its origins.
     pub(super) tables: Vec<(RangeInclusive<u64>, TableInfo)>,
-    pub(super) gap: Option<Gap>,
+    /// See [`Values::lost`].
+    pub(super) gap: Option<LostRange>,
 }
 
-/// What a flush or a merge changes.
+/// How a flush or a compaction changes the value tables.
 #[derive(Default)]
 pub(super) struct ValueChange {
-    /// The numbers of the tables that go.
+    /// The ids of the tables that go.
     pub(super) removed: Vec<u64>,
     pub(super) added: Vec<ValueTable>,
     /// The damaged objects that were left out.
-    pub(super) lost: Option<Gap>,
+    pub(super) lost: Option<LostRange>,
 }
 
-/// All value tables. A change creates a new value, and readers keep the one that they have.
+/// All value tables. A change creates a new list, and readers keep the list that they have.
 #[derive(Clone, Default)]
 pub(super) struct Values {
     /// In the order of their origins, which do not overlap.
     pub(super) tables: Vec<ValueTable>,
-    pub(super) gap: Option<Gap>,
-    /// False until the first value is kept apart. So long, the files have the format of earlier releases.
+    /// One range that covers all losses so far.
+    pub(super) lost: Option<LostRange>,
+    /// False until the first value is kept apart. Until then, the files have the format of earlier releases.
     pub(super) is_used: bool,
 }
 
 impl Values {
+    /// Returns the list for the manifest, or `None` if no value was ever kept apart.
     pub(super) fn list(&self) -> Option<ValueList> {
-        let tables = self.tables.iter().map(|it| (it.origins.clone(), it.table.info.clone()));
-        self.is_used.then(|| ValueList { tables: tables.collect(), gap: self.gap.clone() })
+        if !self.is_used {
+            return None;
+        }
+
+        let tables = self.tables.iter().map(|values| (values.origins.clone(), values.table.info.clone())).collect();
+        Some(ValueList { tables, gap: self.lost.clone() })
     }
 
+    /// Returns the value tables after a change.
     pub(super) fn changed(self: &Arc<Self>, change: &ValueChange) -> Arc<Self> {
-        let is_unchanged = change.removed.is_empty() && change.lost.is_none() || !self.is_used;
-        if change.added.is_empty() && is_unchanged {
-            return Arc::clone(self);
+        if change.added.is_empty() {
+            // Before the first value table there are no references, so lost objects need not be recorded.
+            if !self.is_used {
+                return Arc::clone(self);
+            }
+            if change.removed.is_empty() && change.lost.is_none() {
+                return Arc::clone(self);
+            }
         }
-        let kept = self.tables.iter().filter(|it| !change.removed.contains(&it.table.info.id));
+
+        let kept = self.tables.iter().filter(|values| !change.removed.contains(&values.table.info.id));
         let mut tables: Vec<_> = kept.chain(&change.added).cloned().collect();
-        tables.sort_by_key(|it| *it.origins.start());
+        tables.sort_by_key(|values| *values.origins.start());
+
         let are_disjoint = tables.windows(2).all(|pair| pair[0].origins.end() < pair[1].origins.start());
         assert!(are_disjoint, "invariant: one table has all values of an origin");
-        let gap = change.lost.clone().map(|lost| lost.with(self.gap.clone())).or_else(|| self.gap.clone());
-        Arc::new(Self { tables, gap, is_used: true })
+
+        let lost = match change.lost.clone() {
+            Some(newly_lost) => Some(newly_lost.union(self.lost.clone())),
+            None => self.lost.clone(),
+        };
+        Arc::new(Self { tables, lost, is_used: true })
     }
 
-    /// The approximate length of a row's value. The reference has only the compressed length.
+    /// Returns the approximate length of a row's value without reading it, or `None` if that fails.
     pub(super) fn size(&self, row: &Row, size_in: SizeInSummary, mode: IoMode) -> Option<usize> {
         let Some((reference, summary)) = Reference::of(row).ok()? else {
             return Some(row.value.as_ref().map_or(0, Bytes::len));
@@ -125,48 +159,65 @@ impl Values {
             return Some(size);
         }
 
+        // The reference has only the compressed length, so the header of the value's block must be read.
         let table = self.table_of(reference)?;
-        let place =
-            if table.info.id == reference.origin { reference.place } else { table.place_of(&row.key, mode).ok()?? };
+        let was_rewritten = table.info.id != reference.origin;
+        let place = if was_rewritten { table.place_of(&row.key, mode).ok().flatten()? } else { reference.place };
         table.size_at(place, mode)
     }
 
-    /// Returns the value of the newest row of a key, or `None` if the key has none.
+    /// Returns the value of a row, which must be the newest of its key. Returns `None` if the key has no value.
     pub(super) fn read(&self, row: Row, mode: IoMode) -> Result<Option<Bytes>, ReadError> {
         let Some((reference, _)) = Reference::of(&row)? else { return Ok(row.value) };
-        let found = match self.table_of(reference) {
+
+        let value = match self.table_of(reference) {
             Some(table) if table.info.id == reference.origin => {
                 Some(table.value_at(&row.key, reference.place, mode)?)
             }
-            Some(table) => table.value_of(&row.key, mode)?,
+            Some(rewritten) => rewritten.value_of(&row.key, mode)?,
             None => None,
         };
-        if found.is_none() && !self.may_be_lost(&row.key, reference) {
+
+        if value.is_none() && !self.may_be_lost(&row.key, reference) {
             return Err(ReadError::Damaged(format!("a value of table {:x} is missing", reference.origin)));
         }
-        Ok(found)
+        Ok(value)
     }
 
-    /// Like [`read`](Self::read), but returns the summary if there is one. A value that may be lost is read instead.
-    /// Otherwise this node's Merkle tree would equal those of the other replicas, and they would not send the value again.
+    /// Like [`read`](Self::read), but returns the summary if there is one.
     pub(super) fn summary(&self, row: Row, mode: IoMode) -> Result<Option<Scanned>, ReadError> {
+        // The summary of a lost value must not be used. This node's Merkle tree would then equal those of the other
+        // replicas, and they would not send the value again.
         if let Some((reference, summary)) = Reference::of(&row)?
             && !summary.is_empty()
-            && !self.may_be_lost(&row.key, reference)
-            && self.table_of(reference).is_some_and(|table| !table.has_damage())
+            && self.is_presumed_intact(&row.key, reference)
         {
             return Ok(Some(Scanned::Summary(summary)));
         }
-        Ok(self.read(row, mode)?.map(Scanned::Value))
+
+        let value = self.read(row, mode)?;
+        Ok(value.map(Scanned::Value))
     }
 
     /// Returns the table that has the value now.
     pub(super) fn table_of(&self, reference: Reference) -> Option<&Table> {
-        let found = self.tables.get(self.tables.partition_point(|it| *it.origins.end() < reference.origin))?;
-        found.origins.contains(&reference.origin).then_some(&found.table)
+        let index = self.tables.partition_point(|values| *values.origins.end() < reference.origin);
+        let values = self.tables.get(index)?;
+        if values.origins.contains(&reference.origin) { Some(&values.table) } else { None }
+    }
+
+    /// True if no known damage can have affected the value.
+    fn is_presumed_intact(&self, key: &[u8], reference: Reference) -> bool {
+        if self.may_be_lost(key, reference) {
+            return false;
+        }
+        self.table_of(reference).is_some_and(|table| !table.has_damage())
     }
 
     fn may_be_lost(&self, key: &[u8], reference: Reference) -> bool {
-        self.gap.as_ref().is_some_and(|gap| reference.origin < gap.before && *gap.first <= *key && *key <= *gap.last)
+        let Some(lost) = &self.lost else { return false };
+
+        let predates_loss = reference.origin < lost.before;
+        predates_loss && *lost.first <= *key && *key <= *lost.last
     }
 }

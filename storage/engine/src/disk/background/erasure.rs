@@ -1,14 +1,18 @@
-//! Removes from all files the rows that were replaced or removed before an erasure began (E9,
-//! `docs/decisions/0076-reclaiming-space.md`).
+//! An *erasure* removes from all files every row that was replaced or removed before it began (E9,
+//! `docs/decisions/0076-reclaiming-space.md`). Ordinary compaction may leave such rows on disk for ever.
 //!
-//! 1. The writer [cuts](LogCut) the log. The memtables are flushed, and the earlier files of the log are deleted, not reused.
-//! 2. For each keyspace, a first [`Round`] rewrites the tables that have hidden rows or values.
-//! 3. A second round drops the removals, which hide nothing by now. Their keys matter, because the entries of an index have
-//!    the values of fields in their keys.
+//! The store drives an erasure by calling [`Engine::erase`](crate::Engine::erase) repeatedly, on its own thread:
+//!
+//! 1. The writer [cuts](LogCut) the log. The memtables are flushed, and the earlier files of the log are deleted
+//!    instead of being reused.
+//! 2. For each keyspace, a first [`Round`] rewrites the tables that have *hidden* rows or values: those whose key has a
+//!    newer row.
+//! 3. A second round drops the *removals*, the rows that mark a key as removed. They hide nothing by now, but their
+//!    keys matter, because the keys of a secondary index contain the values of fields.
 //! 4. The copies of damaged files are deleted.
 //!
-//! Merges go on meanwhile, and could carry a hidden row into a new table that the round does not know. So a merge of any table
-//! from before the round drops all that the round would ([`Erasing::covers`]).
+//! Merges go on meanwhile, and could carry a hidden row into a new table of which the round does not know. So a merge
+//! that takes any table from before the round drops all that the round would drop ([`Erasing::covers`]).
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,30 +28,35 @@ use crate::disk::table::Table;
 use crate::disk::writer::LogCut;
 use crate::{EngineError, ErasureError, Keyspace};
 
-/// A step waits this long for another thread.
+/// A step waits at most this long for another thread.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What the merges know of an erasure: for each keyspace, the number below which tables belong to its current round.
+/// What the merges know of an erasure. For each keyspace, the tables with an id below this limit belong to the current
+/// round. The limit is 0 while no round runs.
 #[derive(Debug, Default)]
 pub(in crate::disk) struct Erasing([AtomicU64; 4]);
 
 impl Erasing {
     /// True if the merge takes a table of the current round.
     pub(super) fn covers(&self, keyspace: Keyspace, merge: &Merge) -> bool {
-        let below = self.0[keyspace as usize].load(Ordering::SeqCst);
-        merge.tables().any(|table| table.info.id < below)
+        let id_limit = self.0[keyspace as usize].load(Ordering::SeqCst);
+        merge.tables().any(|table| table.info.id < id_limit)
     }
 
-    /// Ends the round of a keyspace, and returns its number. That is 0 if it had ended before.
+    fn begin_round(&self, keyspace: Keyspace, id_limit: u64) {
+        self.0[keyspace as usize].store(id_limit, Ordering::SeqCst);
+    }
+
+    /// Ends the round of a keyspace. Returns its id limit, or 0 if it had already ended.
     pub(super) fn end_round(&self, keyspace: Keyspace) -> u64 {
         self.0[keyspace as usize].swap(0, Ordering::SeqCst)
     }
 }
 
-/// What a round is for. Each drops both if it can.
+/// What a round is for, which decides the tables that it examines. A rewrite drops both kinds of row if it can.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Target {
+enum RoundGoal {
     HiddenRows,
     Removals,
 }
@@ -56,16 +65,17 @@ enum Target {
 #[derive(Debug)]
 struct Round {
     keyspace: Keyspace,
-    /// All its tables have lower numbers.
-    below: u64,
-    /// The next one is last.
+    /// All tables of the round have lower ids.
+    id_limit: u64,
+    /// The tables that are still to be examined. The next one is last.
     tables: Vec<DueTable>,
 }
 
 #[derive(Debug)]
 struct DueTable {
     id: u64,
-    /// A table is examined at once, but only after steps of its size have passed. That keeps the caller's pace.
+    /// The caller sets the pace by allowing a number of bytes for each step, but a table is examined in one go. So the
+    /// table waits until the allowances add up to its size. This is the part that is still missing.
     bytes_to_wait: u64,
 }
 
@@ -73,34 +83,41 @@ struct DueTable {
 #[derive(Debug)]
 pub(in crate::disk) struct Erasure {
     cut: LogCut,
-    /// The copies of damaged files at the beginning.
-    copies: Vec<PathBuf>,
+    /// The copies of damaged files that existed when the erasure began.
+    damaged_copies: Vec<PathBuf>,
     round: Option<Round>,
-    /// The next one is last.
-    later_rounds: Vec<(Keyspace, Target)>,
+    /// The rounds that have not begun. The next one is last.
+    later_rounds: Vec<(Keyspace, RoundGoal)>,
 }
 
 impl Erasure {
     pub(in crate::disk) fn new(core: &Core, cut: LogCut) -> Result<Self, ErasureError> {
         let mut later_rounds = Vec::new();
-        for keyspace in Keyspace::ALL.into_iter().rev() {
-            later_rounds.extend([(keyspace, Target::Removals), (keyspace, Target::HiddenRows)]);
+        for keyspace in Keyspace::ALL {
+            later_rounds.push((keyspace, RoundGoal::HiddenRows));
+            later_rounds.push((keyspace, RoundGoal::Removals));
         }
-        Ok(Self { cut, copies: copies(core)?, round: None, later_rounds })
+        later_rounds.reverse();
+
+        let damaged_copies = list_damaged_copies(core)?;
+        Ok(Self { cut, damaged_copies, round: None, later_rounds })
     }
 
-    /// See [`Engine::erase`](crate::Engine::erase). After an error or the end, the caller drops the erasure.
+    /// Works on about `bytes_max` bytes of tables. Returns an estimate of the bytes that are left, which is 0 when the
+    /// erasure is complete. After that or an error, the caller drops the erasure.
     pub(in crate::disk) fn step(&mut self, core: &Core, bytes_max: u64) -> Result<u64, ErasureError> {
-        let left_bytes = self.advance(core, bytes_max);
-        if left_bytes.is_err()
+        let result = self.advance(core, bytes_max);
+
+        // Merges need not do the work of an erasure that has failed.
+        if result.is_err()
             && let Some(round) = &self.round
         {
             core.erasing.end_round(round.keyspace);
         }
-        left_bytes
+        result
     }
 
-    fn advance(&mut self, core: &Core, mut bytes_max: u64) -> Result<u64, ErasureError> {
+    fn advance(&mut self, core: &Core, mut allowed_bytes: u64) -> Result<u64, ErasureError> {
         // Until the flush, the tables do not show which of their rows are replaced.
         let is_flushed = || core.catalogue.released.load(Ordering::Acquire) >= self.cut.last_batch;
         if !wait_until(core, is_flushed)? {
@@ -112,17 +129,19 @@ impl Erasure {
 
         loop {
             if let Some(round) = &mut self.round {
-                if !round.advance(core, &mut bytes_max)? {
+                let is_complete = round.advance(core, &mut allowed_bytes)?;
+                if !is_complete {
                     return Ok(self.left_bytes(core));
                 }
                 self.round = None;
             }
 
-            let Some(&(keyspace, target)) = self.later_rounds.last() else { break };
-            self.round = Round::begin(core, keyspace, target);
-            if self.round.is_none() {
+            let Some(&(keyspace, goal)) = self.later_rounds.last() else { break };
+            let Some(round) = Round::begin(core, keyspace, goal) else {
+                // A merge is in the way. The next step tries again.
                 return Ok(self.left_bytes(core));
-            }
+            };
+            self.round = Some(round);
             self.later_rounds.pop();
         }
 
@@ -130,30 +149,35 @@ impl Erasure {
         Ok(0)
     }
 
-    /// An estimate. At least 1, because 0 means that the erasure is complete.
+    /// Estimates the bytes that are left. Returns at least 1, because 0 means that the erasure is complete.
     fn left_bytes(&self, core: &Core) -> u64 {
-        let due = self.round.iter().flat_map(|round| &round.tables);
-        let mut bytes: u64 = due.map(|table| table.bytes_to_wait).sum();
-        for &(keyspace, target) in &self.later_rounds {
-            bytes += tables_of(core, keyspace, target).iter().map(|table| table.info.bytes).sum::<u64>();
+        let mut bytes = 0;
+        if let Some(round) = &self.round {
+            bytes += round.tables.iter().map(|table| table.bytes_to_wait).sum::<u64>();
+        }
+
+        for &(keyspace, goal) in &self.later_rounds {
+            let tables = tables_to_examine(core, keyspace, goal);
+            bytes += tables.iter().map(|table| table.info.bytes).sum::<u64>();
         }
         bytes.max(1)
     }
 
     /// Checks that every replaced file is gone, and deletes the copies of damaged files.
     fn finish(&self, core: &Core) -> Result<(), ErasureError> {
+        // The flush thread removes the old files of the log when it wakes.
         core.signal.request();
         let are_gone = || !core.log.has_files_before(self.cut.first_segment) && !core.catalogue.has_obsolete_files();
         if !wait_until(core, are_gone)? {
             return Err(ErasureError::Files);
         }
 
-        for copy in &self.copies {
+        for copy in &self.damaged_copies {
             damaged_files::remove(copy).map_err(|error| files_error(&error))?;
         }
 
-        // A copy that is new stays, so that an operator has time to examine it.
-        if core.catalogue.shared.damages.any() || !copies(core)?.is_empty() {
+        // A copy that was made during the erasure stays, so that an operator has time to examine it.
+        if core.catalogue.shared.damages.any() || !list_damaged_copies(core)?.is_empty() {
             return Err(ErasureError::Damage);
         }
         Ok(())
@@ -161,26 +185,29 @@ impl Erasure {
 }
 
 impl Round {
-    /// Returns `None` if a merge takes too long. One that is running would not know of the round.
-    fn begin(core: &Core, keyspace: Keyspace, target: Target) -> Option<Self> {
+    /// Waits until no merge runs, because a running merge would not know of the round. Returns `None` if that takes too
+    /// long.
+    fn begin(core: &Core, keyspace: Keyspace, goal: RoundGoal) -> Option<Self> {
         let _no_merge = core.rewriting[keyspace as usize].try_lock_for(WAIT_MAX)?;
 
-        let below = core.catalogue.next_id();
-        core.erasing.0[keyspace as usize].store(below, Ordering::SeqCst);
+        let id_limit = core.catalogue.next_id();
+        core.erasing.begin_round(keyspace, id_limit);
 
-        // Old tables come first. Once their rows are gone, the removals in newer ones can go with the same rewrite.
-        let mut tables = tables_of(core, keyspace, target);
-        tables.retain(|table| table.info.id < below);
-        let tables = tables.iter().map(|table| DueTable { id: table.info.id, bytes_to_wait: table.info.bytes });
-        Some(Self { keyspace, below, tables: tables.collect() })
+        // The list is worked through from its end, so old tables are examined first. Once their rows are gone, the
+        // rewrite of a newer table can drop its removals too.
+        let mut tables = tables_to_examine(core, keyspace, goal);
+        tables.retain(|table| table.info.id < id_limit);
+
+        let due = tables.iter().map(|table| DueTable { id: table.info.id, bytes_to_wait: table.info.bytes });
+        Some(Self { keyspace, id_limit, tables: due.collect() })
     }
 
-    /// Works on tables for as long as `bytes_max` lasts. Returns true if the round is complete.
-    fn advance(&mut self, core: &Core, bytes_max: &mut u64) -> Result<bool, ErasureError> {
+    /// Works on tables for as long as `allowed_bytes` lasts. Returns true if the round is complete.
+    fn advance(&mut self, core: &Core, allowed_bytes: &mut u64) -> Result<bool, ErasureError> {
         while let Some(due) = self.tables.last_mut() {
-            let passed = due.bytes_to_wait.min(*bytes_max);
-            due.bytes_to_wait -= passed;
-            *bytes_max -= passed;
+            let spent = due.bytes_to_wait.min(*allowed_bytes);
+            due.bytes_to_wait -= spent;
+            *allowed_bytes -= spent;
             if due.bytes_to_wait > 0 {
                 return Ok(false);
             }
@@ -192,54 +219,68 @@ impl Round {
             self.tables.pop();
         }
 
-        // A merge that has failed ends the round, and later merges may have carried hidden rows away.
-        if core.erasing.end_round(self.keyspace) != self.below {
+        // A merge that fails ends the round early. Later merges may then have carried hidden rows into new tables.
+        let was_ended_early = core.erasing.end_round(self.keyspace) != self.id_limit;
+        if was_ended_early {
             return Err(ErasureError::Files);
         }
         Ok(true)
     }
 }
 
-/// Returns the tables that may have what a round is for. Newer levels come first, and value tables last.
-fn tables_of(core: &Core, keyspace: Keyspace, target: Target) -> Vec<Arc<Table>> {
-    let now = core.catalogue.now();
-    let mut tables: Vec<_> = now.tables[keyspace as usize].tables().cloned().collect();
-    if target == Target::Removals {
+/// Returns the tables that may have the rows that a round is for. Newer levels come first, and value tables last.
+fn tables_to_examine(core: &Core, keyspace: Keyspace, goal: RoundGoal) -> Vec<Arc<Table>> {
+    let contents = core.catalogue.now();
+    let mut tables: Vec<_> = contents.tables[keyspace as usize].tables().cloned().collect();
+
+    if goal == RoundGoal::Removals {
         tables.retain(|table| table.info.removals > 0);
     } else if keyspace == Keyspace::Objects {
-        tables.extend(now.values.tables.iter().map(|values| Arc::clone(&values.table)));
+        tables.extend(contents.values.tables.iter().map(|values| Arc::clone(&values.table)));
     }
     tables
 }
 
-/// Rewrites a table if it has anything to erase. One that is gone was merged, with the same result.
+/// Rewrites a table if it has anything to erase. If the table is gone, a merge has already done that work.
+///
+/// References to the table are dropped before the rewrite, whose commit waits until the table is no longer in use.
 fn erase_from(core: &Core, keyspace: Keyspace, id: u64) -> Result<(), ErasureError> {
     let levels = Arc::clone(&core.catalogue.now().tables[keyspace as usize]);
-    let rows = levels.tables().find(|table| table.info.id == id).cloned();
-    let values = core.catalogue.now().values.tables.iter().find(|values| values.table.info.id == id).cloned();
+    let level_table = levels.tables().find(|table| table.info.id == id).cloned();
+    let value_table = core.catalogue.now().values.tables.iter().find(|values| values.table.info.id == id).cloned();
 
-    if let Some(table) = rows {
+    if let Some(table) = level_table {
         let merge = levels.thorough(levels.rewrite_of(&table));
-        if merges::drops_rows(&merge, &table).map_err(EngineError::from)? {
-            let bytes = table.info.bytes;
-            drop((levels, table));
-            return rewrite(core, keyspace, bytes, || merges::carry_out(core, keyspace, merge));
+        if !merges::drops_rows(&merge, &table).map_err(EngineError::from)? {
+            return Ok(());
         }
-    } else if let Some(values) = values
-        && merges::has_dead_values(&values, &levels).map_err(EngineError::from)?
-    {
+
+        let bytes = table.info.bytes;
         drop(levels);
-        return rewrite(core, keyspace, values.table.info.bytes, || merges::rewrite_values(core, vec![values]));
+        drop(table);
+        return rewrite_if_room(core, keyspace, bytes, || merges::carry_out(core, keyspace, merge));
     }
+
+    if let Some(values) = value_table {
+        if !merges::has_dead_values(&values, &levels).map_err(EngineError::from)? {
+            return Ok(());
+        }
+
+        let bytes = values.table.info.bytes;
+        drop(levels);
+        return rewrite_if_room(core, keyspace, bytes, || merges::rewrite_values(core, vec![values]));
+    }
+
     Ok(())
 }
 
-/// Carries out a rewrite that needs this many bytes, unless it would make the node refuse writes.
-fn rewrite(
+/// Carries out a rewrite that needs this many bytes, unless it would use the reserve and so make the node refuse
+/// writes.
+fn rewrite_if_room(
     core: &Core,
     keyspace: Keyspace,
     bytes: u64,
-    carry_out: impl FnOnce() -> Result<(), EngineError>,
+    rewrite: impl FnOnce() -> Result<(), EngineError>,
 ) -> Result<(), ErasureError> {
     let room = core.measure_space();
     let missing_bytes = room.reserve.saturating_add(bytes).saturating_sub(room.spare);
@@ -247,12 +288,14 @@ fn rewrite(
         return Err(ErasureError::NoRoom(missing_bytes));
     }
 
-    if attempt(core, BackgroundWork::Reclaim(keyspace), carry_out) { Ok(()) } else { Err(ErasureError::Files) }
+    let has_succeeded = attempt(core, BackgroundWork::Reclaim(keyspace), rewrite);
+    if has_succeeded { Ok(()) } else { Err(ErasureError::Files) }
 }
 
-/// Returns false if the condition does not hold in time.
+/// Polls a condition. Returns false if it does not hold within [`WAIT_MAX`].
 fn wait_until(core: &Core, holds: impl Fn() -> bool) -> Result<bool, EngineError> {
     let began = Instant::now();
+
     while !holds() {
         if core.signal.is_stopping() {
             return Err(EngineError::Closed);
@@ -265,7 +308,7 @@ fn wait_until(core: &Core, holds: impl Fn() -> bool) -> Result<bool, EngineError
     Ok(true)
 }
 
-fn copies(core: &Core) -> Result<Vec<PathBuf>, ErasureError> {
+fn list_damaged_copies(core: &Core) -> Result<Vec<PathBuf>, ErasureError> {
     damaged_files::list(core.catalogue.dir()).map_err(|error| files_error(&error))
 }
 

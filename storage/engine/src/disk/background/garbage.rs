@@ -1,5 +1,8 @@
-//! Estimates of garbage: the bytes that newer rows hide. They come from samples, so they need no counters on disk, and
-//! they also hold for tables that an earlier process or release has written.
+//! Estimates how much of a table is *garbage*: rows and values that no read can see, because a newer row has replaced
+//! or removed their key. The reclaimer uses the estimates to decide what to rewrite, and when to ask for a flush.
+//!
+//! The estimates come from samples of keys. So they need no counters on disk, and they also work for tables that an
+//! earlier process or release has written.
 
 use std::sync::Arc;
 
@@ -7,41 +10,53 @@ use super::merges::is_live;
 use crate::disk::contents::prefetch_rows;
 use crate::disk::levels::Levels;
 use crate::disk::memtable::Memtable;
-use crate::disk::row::{IoMode, ReadError};
+use crate::disk::row::{IoMode, ReadError, Row};
 use crate::disk::table::Table;
 use crate::disk::values::{Reference, ValueTable};
 
-/// Number of keys of a memtable that are looked up.
+/// The number of keys of a memtable that are looked up.
 const MEMTABLE_SAMPLES: usize = 256;
 
-/// A table that can be rewritten without its garbage.
+/// A table that could be rewritten without its garbage.
 #[derive(Clone, Copy)]
 pub(super) enum Candidate<'a> {
+    /// An ordinary table in the levels.
     Rows(&'a Arc<Table>),
+    /// A table of large values, to which rows in the levels refer.
     Values(&'a ValueTable),
 }
 
 impl<'a> Candidate<'a> {
     pub(super) fn table(self) -> &'a Arc<Table> {
         match self {
-            Self::Rows(table) | Self::Values(ValueTable { table, .. }) => table,
+            Self::Rows(table) => table,
+            Self::Values(values) => &values.table,
         }
     }
 
     /// Returns the share of the table's bytes that is garbage, 0 to 1.
-    pub(super) fn garbage(self, levels: &Levels, samples: u64) -> Result<f64, ReadError> {
+    pub(super) fn garbage_share(self, levels: &Levels, samples: u64) -> Result<f64, ReadError> {
         match self {
-            Self::Values(values) => share(&values.table, samples, levels, |key| Ok(!is_live(key, values, levels)?)),
-            Self::Rows(table) => match levels.newer_than(table) {
-                newer if newer.tables().next().is_none() => Ok(0.0),
-                newer => share(table, samples, &newer, |key| Ok(newer.get(key, IoMode::Blocking)?.is_some())),
-            },
+            Self::Values(values) => {
+                let is_dead = |key: &[u8]| Ok(!is_live(key, values, levels)?);
+                sampled_share(&values.table, samples, levels, is_dead)
+            }
+            Self::Rows(table) => {
+                let newer = levels.newer_than(table);
+                if newer.tables().next().is_none() {
+                    return Ok(0.0);
+                }
+
+                let is_hidden = |key: &[u8]| Ok(newer.get(key, IoMode::Blocking)?.is_some());
+                sampled_share(table, samples, &newer, is_hidden)
+            }
         }
     }
 }
 
-/// `is_garbage` looks a key up in `levels`.
-fn share(
+/// Samples keys of the table, and returns the share of them for which `is_garbage` is true. That function looks each
+/// key up in `levels`, so those rows are prefetched.
+fn sampled_share(
     table: &Table,
     samples: u64,
     levels: &Levels,
@@ -50,25 +65,38 @@ fn share(
     let keys = table.sample(samples)?;
     prefetch_rows(levels, &keys);
 
-    let mut found = 0;
-    for same in keys.chunk_by(|a, b| a == b) {
-        found += if is_garbage(&same[0])? { same.len() } else { 0 };
+    // The key of a large row can be sampled several times. It counts each time, but is looked up only once.
+    let mut garbage_samples = 0;
+    for equal_keys in keys.chunk_by(|a, b| a == b) {
+        if is_garbage(&equal_keys[0])? {
+            garbage_samples += equal_keys.len();
+        }
     }
-    Ok(found as f64 / samples as f64)
+    Ok(garbage_samples as f64 / samples as f64)
 }
 
-/// Returns the bytes in tables that the rows of a memtable hide. Stops counting at `enough`.
+/// Estimates the bytes in tables that a flush of this memtable would turn into garbage. Stops counting at `enough`.
 pub(super) fn hidden_by(memtable: &Memtable, levels: &Levels, enough: u64) -> u64 {
-    let (keys, weight) = memtable.sample(MEMTABLE_SAMPLES);
-    let mut hidden = 0;
+    let (keys, rows_per_sample) = memtable.sample(MEMTABLE_SAMPLES);
+
+    let mut hidden_bytes = 0;
     for key in keys {
         // A row that cannot be read counts as absent.
         let Ok(Some(row)) = levels.get(&key, IoMode::Blocking) else { continue };
-        let apart = Reference::of(&row).ok().flatten().map_or(0, |(reference, _)| reference.place.len as usize);
-        hidden += (weight * (key.len() + row.value.map_or(0, |value| value.len()) + apart)) as u64;
-        if hidden >= enough {
+
+        let row_bytes = row.payload_bytes() + bytes_in_value_table(&row);
+        hidden_bytes += (rows_per_sample * row_bytes) as u64;
+        if hidden_bytes >= enough {
             break;
         }
     }
-    hidden
+    hidden_bytes
+}
+
+/// The size on disk of the large value to which a row refers, or 0 if it refers to none.
+fn bytes_in_value_table(row: &Row) -> usize {
+    match Reference::of(row) {
+        Ok(Some((reference, _))) => reference.place.len as usize,
+        Ok(None) | Err(_) => 0,
+    }
 }

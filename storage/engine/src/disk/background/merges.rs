@@ -1,6 +1,19 @@
-//! Carries out the merges of the levels, and the rewrites of value tables.
+//! Carries out compactions: reads the input tables, drops the rows that are no longer needed, and commits new tables.
+//!
+//! There are two kinds:
+//! - A [`Merge`] rewrites tables of the levels. The compaction threads call [`step`], which asks the levels for the
+//!   next merge. The reclaimer and an erasure choose their own merges, and call [`carry_out`].
+//! - [`rewrite_values`] rewrites *value tables*, which hold the large values to which rows in the levels refer. It
+//!   keeps only the *live* values: those to which the newest row of their key refers.
+//!
+//! A row is *hidden* if a newer table has a row with the same key. A *removal* is a row without a value, whose only
+//! purpose is to hide older rows.
+//!
+//! A damaged block makes a compaction fail, until the store has *given up* the damage, and so allowed the engine to
+//! drop the rows that it cannot read. From then on the block is skipped ([`SalvagingReader`]).
 
 use std::cell::RefCell;
+use std::iter::Peekable;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,160 +24,249 @@ use crate::disk::contents::prefetch_rows;
 use crate::disk::core::Core;
 use crate::disk::damaged_files;
 use crate::disk::files::write_error;
-use crate::disk::levels::{Levels, Limits, Merge, Style};
+use crate::disk::levels::{Levels, Merge, MergeLimits, MergeStep, MergeStyle};
 use crate::disk::merge_iterator::MergeIterator;
 use crate::disk::row::{IoMode, ReadError, Row, Source};
 use crate::disk::signal::BackgroundWork;
 use crate::disk::table::{BlockHandle, Codec, Table, WriteBack};
-use crate::disk::values::{Gap, Reference, ValueChange, ValueTable};
+use crate::disk::values::{LostRange, Reference, ValueChange, ValueTable};
 use crate::{EngineError, Keyspace, Order};
 
-/// A merge reads its tables in steps of this size.
+/// A merge reads its tables in pieces of this size.
 const MERGE_READ_BYTES: usize = 256 << 10;
 /// The number of keys of a value table whose rows are prefetched together.
 const PREFETCHED_KEYS: usize = 128;
-/// Size limit of level 1, as a multiple of the size of the memtables.
-const LEVEL_MEMTABLES: u64 = 4;
-/// A merge replaces the tables of the deeper level in steps of this many full ones, and needs room for only one step.
+/// The size limit of level 1, as a multiple of the size of the memtables.
+const LEVEL_1_MEMTABLES: u64 = 4;
+/// A merge replaces the tables of its target level in steps of this many full tables, and needs room for only one step.
 const STEP_TABLES: u64 = 2;
-/// A merge through several levels takes at most this many full tables. Level 0 waits for it.
-const MERGE_TABLES: u64 = 24;
-/// Only objects have filters, so only their reads hardly notice further levels.
-const IN_TIERS: Keyspace = Keyspace::Objects;
+/// A merge through several levels takes at most this many full tables, because level 0 has to wait for it.
+const MERGE_TABLES_MAX: u64 = 24;
+/// The keyspace that is merged in tiers, which writes less but keeps more levels in use. Only the tables of objects
+/// have Bloom filters, so only reads of objects hardly notice the extra levels.
+const TIERED_KEYSPACE: Keyspace = Keyspace::Objects;
 
 /// Carries out the next merge of a keyspace. Returns true if there was one, and it has succeeded.
 pub(super) fn step(core: &Core, keyspace: Keyspace) -> bool {
-    let (options, room, work) = (&core.options, core.measure_space(), BackgroundWork::Merge(keyspace));
-    let step_bytes = STEP_TABLES * options.table_bytes;
-    let upper_bytes = room.ample().saturating_sub(step_bytes);
-    let merge_bytes = upper_bytes.min(MERGE_TABLES * options.table_bytes);
-    let limits = Limits {
-        level_bytes: LEVEL_MEMTABLES * options.memtable_bytes,
-        fresh_bytes: upper_bytes.max(options.memtable_bytes),
-        style: if keyspace == IN_TIERS { Style::Tiers { merge_bytes } } else { Style::Levels },
-    };
+    let work = BackgroundWork::Merge(keyspace);
+    let room = core.measure_space();
+    let limits = merge_limits(core, keyspace, room.ample());
+
     let next = core.catalogue.now().tables[keyspace as usize].next_merge(limits, &core.catalogue.shared.damages);
     let Some(merge) = next else {
         core.signal.forget_failure(work);
         return false;
     };
-    attempt(core, work, || match merge.movable(options.table_bytes) {
-        Some(moved) => {
-            core.catalogue.merged(keyspace, merge, moved, ValueChange::default()).map_err(|error| write_error(&error))
-        }
-        // A merge that fills the disk makes writes fail, among them the deletes that would free it.
-        None if merge.room_needed(step_bytes) > room.spare => Err(EngineError::DiskFull),
-        None => carry_out(core, keyspace, merge),
-    })
+
+    attempt(core, work, || move_or_merge(core, keyspace, merge, room.spare))
 }
 
-/// Merges tables, and does the work of an erasure on those that it has yet to reach.
+/// Returns the limits for the next merge. The less room the disk has, the smaller the merges are.
+fn merge_limits(core: &Core, keyspace: Keyspace, room_bytes: u64) -> MergeLimits {
+    let options = &core.options;
+
+    // A merge needs room for one step in its target level, and for copies of all its tables above that level.
+    let upper_bytes_max = room_bytes.saturating_sub(step_bytes(core));
+
+    let style = if keyspace == TIERED_KEYSPACE {
+        MergeStyle::Tiers { merge_bytes: upper_bytes_max.min(MERGE_TABLES_MAX * options.table_bytes) }
+    } else {
+        MergeStyle::Levels
+    };
+    MergeLimits {
+        level_1_bytes: LEVEL_1_MEMTABLES * options.memtable_bytes,
+        level_0_bytes: upper_bytes_max.max(options.memtable_bytes),
+        style,
+    }
+}
+
+fn step_bytes(core: &Core) -> u64 {
+    STEP_TABLES * core.options.table_bytes
+}
+
+/// Moves the tables to the target level as they are, if that is possible. Otherwise merges them.
+fn move_or_merge(core: &Core, keyspace: Keyspace, merge: Merge, spare_bytes: u64) -> Result<(), EngineError> {
+    if let Some(moved) = merge.movable(core.options.table_bytes) {
+        let committed = core.catalogue.commit_merge(keyspace, merge, moved, ValueChange::default());
+        return committed.map_err(|error| write_error(&error));
+    }
+
+    // A merge that fills the disk makes writes fail, among them the deletes that would free it.
+    if merge.room_needed(step_bytes(core)) > spare_bytes {
+        return Err(EngineError::DiskFull);
+    }
+    carry_out(core, keyspace, merge)
+}
+
+/// Merges tables. If a running erasure has yet to clean one of them, the merge does that work too. Otherwise it could
+/// carry a hidden row into a new table, of which the erasure does not know.
 pub(super) fn carry_out(core: &Core, keyspace: Keyspace, merge: Merge) -> Result<(), EngineError> {
     if !core.erasing.covers(keyspace, &merge) {
         return merge_in_steps(core, keyspace, merge);
     }
 
     let merge = core.catalogue.now().tables[keyspace as usize].thorough(merge);
-    let merged = merge_in_steps(core, keyspace, merge);
-    if merged.is_err() {
-        // The error may come from a table that only the erasure needs. Writes would soon wait for this merge.
+    let result = merge_in_steps(core, keyspace, merge);
+    if result.is_err() {
+        // The error may come from a table that is read only for the erasure. Writes would soon have to wait for this
+        // merge, so the erasure is abandoned instead.
         core.erasing.end_round(keyspace);
     }
-    merged
+    result
 }
 
-/// The upper tables stay until the last step. Until then they hide the copies of their rows.
+/// Merges one key range after another. Each step replaces a few tables of the target level, which frees their space for
+/// the next step. The tables of the upper levels stay until the last step, and until then hide the new copies of their
+/// rows.
 fn merge_in_steps(core: &Core, keyspace: Keyspace, mut merge: Merge) -> Result<(), EngineError> {
-    keep_damaged(core, merge.tables());
+    copy_damaged_files(core, merge.tables());
+
     let codec = codec_of(keyspace, &merge);
+    // A merge within level 0 gives a single table.
     let table_bytes = if merge.to == 0 { u64::MAX } else { core.options.table_bytes };
     let mut from = merge.tables().map(|table| table.info.first.clone()).min().unwrap_or_default();
+
     loop {
-        let step = merge.take_step(STEP_TABLES * core.options.table_bytes);
-        let (mut made, losses) = (NewTables::new(core, WriteBack::Gently), Losses::new(core));
-        let tables = {
-            let (lower, to) = step.as_ref().map(|(lower, to)| (&lower.sources[0], &to[..])).unzip();
-            let runs = merge.sources[..merge.sources.len() - usize::from(lower.is_some())].iter().chain(lower);
-            let rows = MergeIterator::new(runs.map(|run| losses.intact_rows(run, &from, to)))
-                .filter(|row| !(merge.is_deepest && row.as_ref().is_ok_and(|row| row.value.is_none())));
-            made.write(keyspace, codec, table_bytes, kept_rows(rows, &merge, &from))?
+        let step = merge.take_step(step_bytes(core));
+        let mut new_tables = NewTables::new(core, WriteBack::Gently);
+        let reader = SalvagingReader::new(core);
+
+        let rows = rows_of_step(&reader, &merge, step.as_ref(), &from);
+        let tables = new_tables.write(keyspace, codec, table_bytes, rows)?;
+        new_tables.value_change.lost = reader.lost.take();
+
+        let Some(MergeStep { replaced, end_key }) = step else {
+            // This is the last step, which replaces all remaining tables.
+            return new_tables.commit(|values| core.catalogue.commit_merge(keyspace, merge, tables, values));
         };
-        made.values.lost = losses.gap.take();
-        let Some((lower, to)) = step else {
-            return made.commit(|values| core.catalogue.merged(keyspace, merge, tables, values));
-        };
-        made.commit(|values| core.catalogue.merged(keyspace, lower, tables, values))?;
-        from = to;
+        new_tables.commit(|values| core.catalogue.commit_merge(keyspace, replaced, tables, values))?;
+        from = end_key;
     }
 }
 
-/// Tables that are soon rewritten are not compressed. Those of level 1 last if they sink in tiers, or if their rows came in
-/// the order of their keys, because then they only move.
-fn codec_of(keyspace: Keyspace, merge: &Merge) -> Codec {
-    let compressed_from = if keyspace == IN_TIERS { 1 } else { 2 };
-    let will_only_move = merge.sources.len() > 2 && merge.in_order().is_some();
-    if merge.to >= compressed_from || will_only_move { Codec::Lz4 } else { Codec::Plain }
+/// Returns the rows that one step of a merge writes, beginning at the key `from`. `step` is `None` in the last step.
+fn rows_of_step<'a>(
+    reader: &'a SalvagingReader<'a>,
+    merge: &'a Merge,
+    step: Option<&'a MergeStep>,
+    from: &'a [u8],
+) -> impl Iterator<Item = Result<Row, ReadError>> + 'a {
+    let mut runs: Vec<&[Arc<Table>]> = merge.sources.iter().map(Vec::as_slice).collect();
+    let mut to = None;
+
+    // The last run has the tables of the target level that later steps replace. This step reads its own instead.
+    if let Some(step) = step {
+        runs.pop();
+        runs.push(&step.replaced.sources[0]);
+        to = Some(step.end_key.as_slice());
+    }
+
+    let sources = runs.into_iter().map(|run| reader.intact_rows(run, from, to));
+    let rows = MergeIterator::new(sources).filter(|row| match row {
+        // With no older table below the merge, a removal hides nothing.
+        Ok(row) if row.value.is_none() => !merge.is_deepest,
+        _ => true,
+    });
+    needed_rows(rows, merge, from)
 }
 
-/// True if the rewrite of a single table would leave out any of its rows.
+/// Compresses only the tables that are likely to last.
+fn codec_of(keyspace: Keyspace, merge: &Merge) -> Codec {
+    // In tiers, the tables of level 1 sink to deeper levels as they are. Otherwise they are soon rewritten.
+    let first_lasting_level = if keyspace == TIERED_KEYSPACE { 1 } else { 2 };
+
+    // If the rows were written in the order of their keys, their tables never overlap, and later merges only move them.
+    let will_only_move = merge.sources.len() > 2 && merge.in_key_order().is_some();
+
+    if merge.to >= first_lasting_level || will_only_move { Codec::Lz4 } else { Codec::Plain }
+}
+
+/// True if `rewrite`, a merge of this table alone, would leave out any of its rows. Writes nothing.
 pub(super) fn drops_rows(rewrite: &Merge, table: &Table) -> Result<bool, ReadError> {
+    let rows = table.rows(&[], None, MERGE_READ_BYTES);
+
     let mut kept = 0;
-    for row in kept_rows(table.rows(&[], None, MERGE_READ_BYTES), rewrite, &table.info.first) {
+    for row in needed_rows(rows, rewrite, &table.info.first) {
         row?;
         kept += 1;
     }
     Ok(kept < table.info.rows)
 }
 
-/// Leaves out the rows that the tables around the merge show to be needless. No row comes before `from`.
-fn kept_rows<'a>(
+/// Leaves out the rows that the tables around the merge show to be needless. No row may come before the key `from`.
+fn needed_rows<'a>(
     rows: impl Iterator<Item = Result<Row, ReadError>> + 'a,
     merge: &'a Merge,
     from: &'a [u8],
 ) -> impl Iterator<Item = Result<Row, ReadError>> + 'a {
-    let visible = without_hidden(rows, &merge.newer, from);
-    visible.filter_map(|row| row.and_then(|row| unless_idle_removal(row, merge.older.as_ref())).transpose())
-}
+    let newer_sources = merge.newer.sources(from, None, Order::Ascending);
+    let mut newer_rows = MergeIterator::new(newer_sources).peekable();
 
-/// Returns the row, unless it is a removal that is known to hide no value.
-fn unless_idle_removal(row: Row, older: Option<&Levels>) -> Result<Option<Row>, ReadError> {
-    let (None, Some(older)) = (&row.value, older) else { return Ok(Some(row)) };
-
-    let hides_value = older.get(&row.key, IoMode::Blocking)?.is_some_and(|hidden| hidden.value.is_some());
-    Ok(hides_value.then_some(row))
-}
-
-/// Leaves out the rows whose keys are in `newer`. No row comes before `from`.
-fn without_hidden<'a>(
-    rows: impl Iterator<Item = Result<Row, ReadError>> + 'a,
-    newer: &'a Levels,
-    from: &'a [u8],
-) -> impl Iterator<Item = Result<Row, ReadError>> + 'a {
-    let mut newer = MergeIterator::new(newer.sources(from, None, Order::Ascending)).peekable();
-    let mut unless_hidden = move |row: Row| loop {
-        match newer.next_if(|other| !other.as_ref().is_ok_and(|other| other.key > row.key)).transpose()? {
-            Some(other) if other.key == row.key => return Ok(None),
-            Some(_) => {}
-            None => return Ok(Some(row)),
+    rows.filter_map(move |row| {
+        let Ok(readable) = &row else { return Some(row) };
+        match is_needless(readable, &mut newer_rows, merge.older.as_ref()) {
+            Ok(true) => None,
+            Ok(false) => Some(row),
+            Err(error) => Some(Err(error)),
         }
-    };
-    rows.filter_map(move |row| row.and_then(&mut unless_hidden).transpose())
+    })
 }
 
-/// Replaces neighbouring value tables by one with their live values, or by none.
+/// True if the row is hidden by a newer one, or is a removal that is known to hide no value in the `older` tables.
+fn is_needless(
+    row: &Row,
+    newer_rows: &mut Peekable<MergeIterator<'_>>,
+    older: Option<&Levels>,
+) -> Result<bool, ReadError> {
+    if advance_to(newer_rows, &row.key)? {
+        return Ok(true);
+    }
+    if row.value.is_some() {
+        return Ok(false);
+    }
+
+    // If the older tables are not known, the removal must stay.
+    let Some(older) = older else { return Ok(false) };
+    let hides_value = older.get(&row.key, IoMode::Blocking)?.is_some_and(|hidden| hidden.value.is_some());
+    Ok(!hides_value)
+}
+
+/// Consumes the rows up to and including `key`. Returns true if one of them has that key.
+fn advance_to(rows: &mut Peekable<MergeIterator<'_>>, key: &Bytes) -> Result<bool, ReadError> {
+    let is_beyond = |row: &Result<Row, ReadError>| row.as_ref().is_ok_and(|row| row.key > *key);
+
+    while let Some(row) = rows.next_if(|row| !is_beyond(row)) {
+        if row?.key == *key {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Replaces neighbouring value tables by one table with their live values, or by none if no value is live.
 pub(super) fn rewrite_values(core: &Core, run: Vec<ValueTable>) -> Result<(), EngineError> {
-    let (Some(first), Some(last)) = (run.first(), run.last()) else { return Ok(()) };
+    let Some(first) = run.first() else { return Ok(()) };
+    let last = &run[run.len() - 1];
+
+    // The new table stands for all of the old ones, so the references in the levels need not change.
     let origins = *first.origins.start()..=*last.origins.end();
-    keep_damaged(core, run.iter().map(|it| &it.table));
+    copy_damaged_files(core, run.iter().map(|values| &values.table));
+
     let levels = Arc::clone(&core.catalogue.now().tables[Keyspace::Objects as usize]);
-    let (mut made, losses) = (NewTables::new(core, WriteBack::Gently), Losses::new(core));
-    made.write_values(origins, MergeIterator::new(run.iter().map(|values| losses.live_values(values, &levels))))?;
-    (made.values.removed, made.values.lost) = (run.iter().map(|it| it.table.info.id).collect(), losses.gap.take());
+    let mut new_tables = NewTables::new(core, WriteBack::Gently);
+    let reader = SalvagingReader::new(core);
+    let live_values = MergeIterator::new(run.iter().map(|values| reader.live_values(values, &levels)));
+    new_tables.write_values(origins, live_values)?;
+
+    new_tables.value_change.removed = run.iter().map(|values| values.table.info.id).collect();
+    new_tables.value_change.lost = reader.lost.take();
+
+    // The commit waits until the replaced tables are no longer in use.
     drop(run);
-    made.commit(|values| core.catalogue.rewrote(values))
+    new_tables.commit(|values| core.catalogue.commit_value_rewrite(values))
 }
 
-/// True if any value of the table is not live. Reads only its index.
+/// True if any value of the table is not live. Reads the table's index, but none of its values.
 pub(super) fn has_dead_values(values: &ValueTable, levels: &Levels) -> Result<bool, ReadError> {
     for entry in prefetched_entries(values, levels) {
         let (key, _) = entry?;
@@ -175,7 +277,8 @@ pub(super) fn has_dead_values(values: &ValueTable, levels: &Levels) -> Result<bo
     Ok(false)
 }
 
-/// The entries of a value table. Their rows are prefetched, for [`is_live`].
+/// Returns the keys of a value table, each with the block of its value. The rows of these keys in the levels are
+/// prefetched, because the caller passes each key to [`is_live`].
 fn prefetched_entries<'a>(
     values: &'a ValueTable,
     levels: &'a Levels,
@@ -188,7 +291,8 @@ fn prefetched_entries<'a>(
             return None;
         }
 
-        prefetch_rows(levels, chunk.iter().flatten().map(|(key, _)| key));
+        let readable_keys = chunk.iter().flatten().map(|(key, _)| key);
+        prefetch_rows(levels, readable_keys);
         Some(chunk)
     });
     chunks.flatten()
@@ -197,54 +301,83 @@ fn prefetched_entries<'a>(
 /// True if the newest row of the key refers to the value that this table has for it.
 pub(super) fn is_live(key: &[u8], values: &ValueTable, levels: &Levels) -> Result<bool, ReadError> {
     let Some(row) = levels.get(key, IoMode::Blocking)? else { return Ok(false) };
-    Ok(Reference::of(&row)?.is_some_and(|(reference, _)| values.origins.contains(&reference.origin)))
+    let Some((reference, _)) = Reference::of(&row)? else { return Ok(false) };
+    Ok(values.origins.contains(&reference.origin))
 }
 
-fn keep_damaged<'a>(core: &Core, tables: impl Iterator<Item = &'a Arc<Table>>) {
-    for table in tables.filter(|table| core.catalogue.shared.damages.is_given_up(table.info.id)) {
-        damaged_files::keep(&core.catalogue.path_of(table.info.id));
+/// Keeps a copy of each table whose damage is about to be dropped, so that an operator can examine it.
+fn copy_damaged_files<'a>(core: &Core, tables: impl Iterator<Item = &'a Arc<Table>>) {
+    for table in tables {
+        if core.catalogue.shared.damages.is_given_up(table.info.id) {
+            damaged_files::keep(&core.catalogue.path_of(table.info.id));
+        }
     }
 }
 
 /// Reads tables without the damaged blocks that the store has given up, and notes which objects were left out.
-struct Losses<'a> {
+struct SalvagingReader<'a> {
     core: &'a Core,
-    gap: RefCell<Option<Gap>>,
+    /// A range that covers all objects that were left out so far.
+    lost: RefCell<Option<LostRange>>,
 }
 
-impl<'a> Losses<'a> {
+impl<'a> SalvagingReader<'a> {
     fn new(core: &'a Core) -> Self {
-        Self { core, gap: RefCell::default() }
+        Self { core, lost: RefCell::default() }
     }
 
+    /// Returns the rows with `from <= key < to` of tables that follow each other in key order.
     fn intact_rows(&'a self, run: &'a [Arc<Table>], from: &'a [u8], to: Option<&'a [u8]>) -> Source<'a> {
         Box::new(run.iter().flat_map(move |table| {
-            table.rows(from, to, MERGE_READ_BYTES).filter_map(move |row| self.unless_lost(table, row).transpose())
+            let rows = table.rows(from, to, MERGE_READ_BYTES);
+            rows.filter_map(move |row| self.unless_given_up(table, row).transpose())
         }))
     }
 
+    /// Returns the live values of a value table, as rows.
     fn live_values(&'a self, values: &'a ValueTable, levels: &'a Levels) -> Source<'a> {
-        let table = &values.table;
-        let read = move |entry| {
-            let Some((key, place)): Option<(Bytes, _)> = self.unless_lost(table, entry)? else {
-                return Ok(None);
-            };
-            if !is_live(&key, values, levels)? {
-                return Ok(None);
-            }
-            let value = self.unless_lost(table, table.value_at(&key, place, IoMode::Blocking))?;
-            Ok(value.map(|value| Row::new(key, Some(value))))
-        };
-        Box::new(prefetched_entries(values, levels).filter_map(move |entry| read(entry).transpose()))
+        let entries = prefetched_entries(values, levels);
+        Box::new(entries.filter_map(move |entry| self.read_if_live(entry, values, levels).transpose()))
     }
 
-    fn unless_lost<T>(&self, table: &Table, read: Result<T, ReadError>) -> Result<Option<T>, ReadError> {
-        let Err(ReadError::Damaged(_)) = read else { return read.map(Some) };
-        let Some(damage) = self.core.catalogue.shared.damages.given_up(table.info.id) else { return read.map(Some) };
+    /// Reads the value to which an entry of a value table's index leads. Returns `None` if it is dead or lost.
+    fn read_if_live(
+        &self,
+        entry: Result<(Bytes, BlockHandle), ReadError>,
+        values: &ValueTable,
+        levels: &Levels,
+    ) -> Result<Option<Row>, ReadError> {
+        let table = &values.table;
+        let Some((key, place)) = self.unless_given_up(table, entry)? else { return Ok(None) };
+        if !is_live(&key, values, levels)? {
+            return Ok(None);
+        }
+
+        let read = table.value_at(&key, place, IoMode::Blocking);
+        let Some(value) = self.unless_given_up(table, read)? else { return Ok(None) };
+        Ok(Some(Row::new(key, Some(value))))
+    }
+
+    /// Passes on the result of a read from this table, but turns damage that was given up into `None`.
+    fn unless_given_up<T>(&self, table: &Table, read: Result<T, ReadError>) -> Result<Option<T>, ReadError> {
+        let error = match read {
+            Ok(value) => return Ok(Some(value)),
+            Err(error @ ReadError::Damaged(_)) => error,
+            Err(error) => return Err(error),
+        };
+        let Some(damage) = self.core.catalogue.shared.damages.given_up(table.info.id) else { return Err(error) };
+
+        // References to large values in this range may now lead nowhere, which later reads must not take for new
+        // damage. Only objects have such references.
         if damage.keyspace == Keyspace::Objects {
-            let last = damage.last.map_or_else(|| table.info.last.clone(), Vec::from);
-            let lost = Gap { first: damage.first.into(), last, before: self.core.catalogue.next_id() };
-            self.gap.replace_with(|gap| Some(lost.with(gap.take())));
+            let last = match damage.last {
+                Some(last) => Vec::from(last),
+                None => table.info.last.clone(),
+            };
+            let range = LostRange { first: damage.first.into(), last, before: self.core.catalogue.next_id() };
+
+            let earlier = self.lost.take();
+            self.lost.replace(Some(range.union(earlier)));
         }
         Ok(None)
     }

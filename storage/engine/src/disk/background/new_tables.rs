@@ -1,4 +1,9 @@
-//! Writes the tables of one flush or merge, and puts large values into value tables.
+//! Writes the tables of one flush or merge, and removes their files again if the work fails.
+//!
+//! The caller passes rows in key order to [`NewTables::write`], and then calls [`NewTables::commit`] to enter the
+//! tables into the manifest. On the way, large values of objects are diverted into *value tables*, so that later merges
+//! need not copy them. Such a row keeps a [`Reference`] to its value, and a summary from which the store can answer
+//! many requests without reading the value.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -12,25 +17,26 @@ use crate::disk::table::{Codec, Table, TableKind, TableWriter, WriteBack};
 use crate::disk::values::{APART_BYTES_MIN, Reference, ValueChange, ValueTable};
 use crate::{EngineError, Keyspace};
 
-/// A summary must be so small that this many of it fit into its value.
-const SUMMARIES_PER_VALUE: usize = 8;
+/// A summary may be as long as its value divided by this.
+const SUMMARY_DIVISOR: usize = 8;
 
-/// New tables. Their files are removed on drop, unless they were committed.
+/// The tables that one flush or merge writes. Their files are removed on drop, unless they were committed.
 pub(super) struct NewTables<'a> {
     core: &'a Core,
     write_back: WriteBack,
-    ids: Vec<u64>,
-    /// The value table that takes large values.
-    apart: Option<TableWriter>,
-    pub(super) values: ValueChange,
+    uncommitted_ids: Vec<u64>,
+    /// The value table that is being written, if any.
+    value_writer: Option<TableWriter>,
+    /// The finished value tables. The caller adds which value tables go, and which objects were lost.
+    pub(super) value_change: ValueChange,
 }
 
 impl<'a> NewTables<'a> {
     pub(super) fn new(core: &'a Core, write_back: WriteBack) -> Self {
-        Self { core, write_back, ids: Vec::new(), apart: None, values: ValueChange::default() }
+        Self { core, write_back, uncommitted_ids: Vec::new(), value_writer: None, value_change: ValueChange::default() }
     }
 
-    /// Writes rows to tables of about `table_bytes` each, and returns those.
+    /// Writes rows to tables of about `table_bytes` each, and returns these tables, without the value tables.
     pub(super) fn write(
         &mut self,
         keyspace: Keyspace,
@@ -38,26 +44,37 @@ impl<'a> NewTables<'a> {
         table_bytes: u64,
         rows: impl Iterator<Item = Result<Row, ReadError>>,
     ) -> Result<Vec<Arc<Table>>, EngineError> {
-        let separates = keyspace == Keyspace::Objects && self.core.keeps_values_apart.load(Ordering::SeqCst);
-        let (mut tables, mut writer) = (Vec::new(), None::<TableWriter>);
+        let keeps_values_apart = keyspace == Keyspace::Objects && self.core.keeps_values_apart.load(Ordering::SeqCst);
+        let mut tables = Vec::new();
+        let mut current: Option<TableWriter> = None;
+
         for row in rows {
-            let row = if separates { self.set_apart(row?)? } else { row? };
-            self.check_running()?;
-            if let Some(full) = writer.take_if(|writer| writer.bytes() >= table_bytes) {
-                tables.push(self.finish(keyspace, full)?);
+            let mut row = row?;
+            if keeps_values_apart {
+                row = self.divert_large_value(row)?;
             }
-            let writer = match &mut writer {
+            self.check_running()?;
+
+            if let Some(full) = current.take_if(|writer| writer.bytes() >= table_bytes) {
+                tables.push(self.finish_table(keyspace, full)?);
+            }
+
+            let writer = match &mut current {
                 Some(writer) => writer,
-                none => none.insert(self.begin(TableKind::of(keyspace), codec)?),
+                None => current.insert(self.begin_table(TableKind::of(keyspace), codec)?),
             };
             writer.add(&row).map_err(|error| write_error(&error))?;
         }
-        tables.extend(writer.map(|last| self.finish(keyspace, last)).transpose()?);
-        self.finish_values(None)?;
+
+        if let Some(last) = current {
+            tables.push(self.finish_table(keyspace, last)?);
+        }
+        self.finish_value_table(None)?;
         Ok(tables)
     }
 
-    /// Writes the live values of these origins to one value table.
+    /// Writes one value table that replaces others. `origins` are the ids of the tables to which its values were first
+    /// written, and by which references name them.
     pub(super) fn write_values(
         &mut self,
         origins: RangeInclusive<u64>,
@@ -67,65 +84,82 @@ impl<'a> NewTables<'a> {
             self.check_running()?;
             self.add_value(&row?)?;
         }
-        self.finish_values(Some(origins))
+        self.finish_value_table(Some(origins))
     }
 
-    /// Enters the tables into the catalogue with `change`.
-    pub(super) fn commit(mut self, change: impl FnOnce(ValueChange) -> io::Result<()>) -> Result<(), EngineError> {
-        change(std::mem::take(&mut self.values)).map_err(|error| write_error(&error))?;
-        self.ids.clear();
+    /// Calls `enter`, which must enter the tables into the catalogue. If it succeeds, their files are kept.
+    pub(super) fn commit(mut self, enter: impl FnOnce(ValueChange) -> io::Result<()>) -> Result<(), EngineError> {
+        let value_change = std::mem::take(&mut self.value_change);
+        enter(value_change).map_err(|error| write_error(&error))?;
+
+        self.uncommitted_ids.clear();
         Ok(())
     }
 
-    /// Returns the row that the levels get.
-    fn set_apart(&mut self, row: Row) -> Result<Row, EngineError> {
-        let is_large = |value: &&bytes::Bytes| value.len() >= APART_BYTES_MIN && !row.is_reference;
-        let Some(value) = row.value.as_ref().filter(is_large) else { return Ok(row) };
-        if self.apart.as_ref().is_some_and(|writer| writer.bytes() >= self.core.options.table_bytes) {
-            self.finish_values(None)?;
+    /// Writes a large value to a value table, and returns a row that refers to it. Returns any other row unchanged.
+    fn divert_large_value(&mut self, row: Row) -> Result<Row, EngineError> {
+        let Some(value) = &row.value else { return Ok(row) };
+        if value.len() < APART_BYTES_MIN || row.is_reference {
+            return Ok(row);
+        }
+
+        if let Some(writer) = &self.value_writer
+            && writer.bytes() >= self.core.options.table_bytes
+        {
+            self.finish_value_table(None)?;
         }
         let reference = self.add_value(&row)?;
+
         let summarize = *self.core.summarize.lock();
-        let summary = summarize(value, value.len() / SUMMARIES_PER_VALUE);
-        Ok(reference.row(row.key, &summary.unwrap_or_default()))
+        let summary = summarize(value, value.len() / SUMMARY_DIVISOR).unwrap_or_default();
+        Ok(reference.into_row(row.key, &summary))
     }
 
+    /// Appends a row to the current value table, which is created if there is none.
     fn add_value(&mut self, row: &Row) -> Result<Reference, EngineError> {
-        let writer = match self.apart.take() {
+        let writer = match self.value_writer.take() {
             Some(writer) => writer,
-            None => self.begin(TableKind::Values, Codec::Lz4)?,
+            None => self.begin_table(TableKind::Values, Codec::Lz4)?,
         };
-        let writer = self.apart.insert(writer);
-        let place = writer.add_alone(row).map_err(|error| write_error(&error))?;
+        let writer = self.value_writer.insert(writer);
+
+        let place = writer.add_in_own_block(row).map_err(|error| write_error(&error))?;
         Ok(Reference { origin: writer.id(), place })
     }
 
-    /// Without `origins` the table is the origin of its values.
-    fn finish_values(&mut self, origins: Option<RangeInclusive<u64>>) -> Result<(), EngineError> {
-        let Some(writer) = self.apart.take() else { return Ok(()) };
+    /// Finishes the current value table, if there is one. Without `origins`, its values are new, and it is their
+    /// origin.
+    fn finish_value_table(&mut self, origins: Option<RangeInclusive<u64>>) -> Result<(), EngineError> {
+        let Some(writer) = self.value_writer.take() else { return Ok(()) };
         let origins = origins.unwrap_or(writer.id()..=writer.id());
-        let table = self.finish(Keyspace::Objects, writer)?;
-        self.values.added.push(ValueTable { origins, table });
+
+        let table = self.finish_table(Keyspace::Objects, writer)?;
+        self.value_change.added.push(ValueTable { origins, table });
         Ok(())
     }
 
+    /// Fails if the engine is closing, so that it need not wait for a long merge.
     fn check_running(&self) -> Result<(), EngineError> {
         if self.core.signal.is_stopping() { Err(EngineError::Closed) } else { Ok(()) }
     }
 
-    fn begin(&mut self, kind: TableKind, codec: Codec) -> Result<TableWriter, EngineError> {
+    fn begin_table(&mut self, kind: TableKind, codec: Codec) -> Result<TableWriter, EngineError> {
         let id = self.core.catalogue.take_id();
-        self.ids.push(id);
-        let created = TableWriter::create(&self.core.catalogue.tables_dir(), id, kind, codec);
-        let mut writer = created.map_err(|error| write_error(&error))?;
+        self.uncommitted_ids.push(id);
+
+        let dir = self.core.catalogue.tables_dir();
+        let mut writer = TableWriter::create(&dir, id, kind, codec).map_err(|error| write_error(&error))?;
         writer.write_back = self.write_back;
         Ok(writer)
     }
 
-    fn finish(&self, keyspace: Keyspace, writer: TableWriter) -> Result<Arc<Table>, EngineError> {
-        let (dir, kind) = (self.core.catalogue.tables_dir(), writer.kind());
+    /// Completes and syncs the file, and opens it for reading.
+    fn finish_table(&self, keyspace: Keyspace, writer: TableWriter) -> Result<Arc<Table>, EngineError> {
+        let kind = writer.kind();
         let info = writer.finish().map_err(|error| write_error(&error))?;
-        let table = Table::open(&dir, info, keyspace, kind, &self.core.catalogue.shared)?;
+
+        let catalogue = &self.core.catalogue;
+        let table = Table::open(&catalogue.tables_dir(), info, keyspace, kind, &catalogue.shared)?;
         if !table.is_whole() {
             return Err(EngineError::Write("a table that was just written cannot be read back".to_owned()));
         }
@@ -135,8 +169,8 @@ impl<'a> NewTables<'a> {
 
 impl Drop for NewTables<'_> {
     fn drop(&mut self) {
-        for &id in &self.ids {
-            self.core.catalogue.remove(id);
+        for &id in &self.uncommitted_ids {
+            self.core.catalogue.remove_table_file(id);
         }
     }
 }

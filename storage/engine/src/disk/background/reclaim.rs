@@ -1,8 +1,15 @@
-//! Gives the space of deleted and overwritten values back, by bytes (`docs/decisions/0076-reclaiming-space.md`).
+//! Frees the disk space of deleted and overwritten values (`docs/decisions/0076-reclaiming-space.md`).
 //!
-//! The merges of the levels go by sizes and rows, and end when the writes do. So the reclaimer estimates the [`garbage`]
-//! of each table, and rewrites the table with the most. A step needs room for one table. The less room the disk has, the
-//! less garbage is tolerated.
+//! Ordinary merges are triggered by the sizes and row counts of the levels, and they end when the writes do. A delete
+//! is a small row, so a full disk would stay full after its data was deleted. Each keyspace therefore has a
+//! [`Reclaimer`], which its compaction thread calls after each chance to merge. One step does this:
+//!
+//! 1. It works out the *tolerated share* of [`garbage`], the bytes that newer rows hide. The less room the disk has,
+//!    the less garbage is tolerated.
+//! 2. It asks for a flush if the memtable hides much data in tables.
+//! 3. It samples some tables, to renew the estimates of their garbage.
+//! 4. It rewrites the table with the most garbage, if that table is *due*: at or above the tolerated share. So a step
+//!    needs room for only one table.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,39 +24,47 @@ use crate::disk::levels::{Levels, Merge};
 use crate::disk::signal::BackgroundWork;
 use crate::disk::values::ValueTable;
 
-/// The share of garbage at which a table is rewritten: under load, otherwise, and on a
-/// full disk. A rewrite at the share `s` writes `1/s - 1` bytes for each byte that it frees.
+// A rewrite at the garbage share `s` writes `1/s - 1` bytes for each byte that it frees.
+/// The tolerated share while the engine is under load.
 const SHARE_BUSY: f64 = 1.0 / 3.0;
+/// The tolerated share otherwise.
 const SHARE_CALM: f64 = 1.0 / 4.0;
+/// The lowest tolerated share, which applies on a full disk.
 const SHARE_FULL: f64 = 1.0 / 64.0;
-/// A sample is so large that a table at the tolerated share has this many hits.
-const HITS: f64 = 8.0;
-/// Tables are sampled for this long at a time.
-const SURVEY_TURN: Duration = Duration::from_millis(100);
-/// The pause after sampling, as a multiple of the time that was spent in vain, for each whole of the tolerated share: 32 times at
-/// a third. A table that is found due causes no pause, or clients could make garbage faster than it is found.
-const SURVEY_PAUSE: f64 = 96.0;
-/// This many neighbouring value tables become one if they are small, because each needs a file descriptor.
-const SMALL_RUN: usize = 4;
-/// The engine is quiet if it logs less than this part of a memtable in an interval.
-const QUIET_PER_MEMTABLE: u64 = 64;
-/// The engine is under load for an interval after each flush, and after it has logged this part of a memtable.
-const LOAD_PER_MEMTABLE: u64 = 16;
-/// A flush that frees less than this part of a memtable is never worth it.
-const GAIN_PER_MEMTABLE: u64 = 1_024;
 
-struct Estimate {
+/// So many keys are sampled that, in a table at the tolerated share, this many of them are garbage.
+const EXPECTED_HITS: f64 = 8.0;
+/// Tables are sampled for this long at a time.
+const SAMPLING_TURN: Duration = Duration::from_millis(100);
+/// Sampling pauses after each turn. The pause is the time spent on tables that were not due, times this factor, times
+/// the tolerated share. At a share of a third, it is 32 times the time spent.
+const SAMPLING_PAUSE_FACTOR: f64 = 96.0;
+/// This many neighbouring value tables become one if they are small, because each needs a file descriptor. It is also
+/// the most value tables that any rewrite takes.
+const VALUE_TABLES_PER_REWRITE: usize = 4;
+
+/// The engine is quiet if it logs less than the size of a memtable, divided by this, in an interval.
+const QUIET_DIVISOR: u64 = 64;
+/// The engine is under load for an interval after it has logged the size of a memtable, divided by this.
+const LOAD_DIVISOR: u64 = 16;
+/// A flush is never worth it if it frees less than the size of a memtable, divided by this.
+const GAIN_DIVISOR: u64 = 1_024;
+
+/// The result of sampling one table.
+struct GarbageEstimate {
     share: f64,
-    /// 0 if the table could not be read.
+    /// The number of sampled keys, or 0 if the table could not be read.
     samples: u64,
-    /// The number of flushes before it. Only a flush adds garbage.
+    /// The number of flushes before the estimate was made. Only a flush adds garbage.
     flushes: u64,
-    /// The id of the next new table when the estimate was made.
+    /// The id of the next new table when the estimate was made. Ids grow with time, so this dates the estimate.
     next_id: u64,
 }
 
-/// The last sign of load. Flushes alone would not show it: at a few megabytes a second they are further apart than the interval,
-/// and the tables would be rewritten after each of them.
+/// The engine's totals at the last sign of load, which is a flush or a certain amount of logged data.
+///
+/// Flushes alone would not show load. At a few megabytes a second they are further apart than the interval, and the
+/// tables would be rewritten after each of them.
 struct Load {
     flushes: u64,
     logged_bytes: u64,
@@ -59,155 +74,241 @@ struct Load {
 impl Load {
     /// Takes the current totals, and returns the time since the last sign of load.
     fn note(&mut self, flushes: u64, logged_bytes: u64, memtable_bytes: u64, now: Instant) -> Duration {
-        if flushes != self.flushes || logged_bytes - self.logged_bytes >= memtable_bytes / LOAD_PER_MEMTABLE {
+        let has_flushed = flushes != self.flushes;
+        if has_flushed || logged_bytes - self.logged_bytes >= memtable_bytes / LOAD_DIVISOR {
             *self = Self { flushes, logged_bytes, at: now };
         }
         now - self.at
     }
 }
 
+/// The total of bytes that had been written to the commit log at some time.
+struct LogProgress {
+    logged_bytes: u64,
+    at: Instant,
+}
+
+/// What a step has chosen to rewrite.
 enum Rewrite {
+    /// One table of the levels.
     Rows(Box<Merge>),
+    /// Neighbouring value tables, which become one.
     Values(Vec<ValueTable>),
 }
 
-/// Reclaims the space of one keyspace. Each step holds [`Core::rewriting`], so no merge replaces its tables.
+/// Reclaims the space of one keyspace. The caller holds [`Core::rewriting`] during each step, so no merge replaces the
+/// tables meanwhile.
 pub(super) struct Reclaimer<'a> {
     core: &'a Core,
     keyspace: Keyspace,
-    estimates: HashMap<u64, Estimate>,
-    next_survey: Instant,
+    /// By table id.
+    estimates: HashMap<u64, GarbageEstimate>,
+    sampling_paused_until: Instant,
     load: Load,
-    /// The bytes written to the log until the last look at the memtable or the last flush, and its time.
-    logged: (u64, Instant),
+    /// The state of the log at the last check of the memtable, or at the last flush if that was later.
+    last_memtable_check: LogProgress,
 }
 
 impl<'a> Reclaimer<'a> {
     pub(super) fn new(core: &'a Core, keyspace: Keyspace) -> Self {
         let now = Instant::now();
-        let load = Load { flushes: 0, logged_bytes: 0, at: now };
-        Self { core, keyspace, estimates: HashMap::new(), next_survey: now, load, logged: (0, now) }
+        Self {
+            core,
+            keyspace,
+            estimates: HashMap::new(),
+            sampling_paused_until: now,
+            load: Load { flushes: 0, logged_bytes: 0, at: now },
+            last_memtable_check: LogProgress { logged_bytes: 0, at: now },
+        }
     }
 
-    /// Rewrites one table, or samples some. Returns true if it should be called again at once.
+    /// Samples some tables, and rewrites one if it is due. `has_merged` says whether an ordinary merge has just run.
+    /// Returns true if the next step should follow at once.
     pub(super) fn step(&mut self, has_merged: bool) -> bool {
-        let (core, work) = (self.core, BackgroundWork::Reclaim(self.keyspace));
-        let (room, table_bytes) = (core.measure_space(), core.catalogue.now().table_bytes());
-        let (is_busy, fitting) = (self.is_busy(), (room.ample() as f64 / table_bytes.max(1) as f64).max(SHARE_FULL));
-        let tolerated = fitting.min(if is_busy { SHARE_BUSY } else { SHARE_CALM });
-        self.check_memtable(tolerated, table_bytes);
-        // Under load, the next merges remove the hidden rows anyway.
-        let with_rows = !has_merged && (!is_busy || tolerated < SHARE_CALM);
-        let (has_surveyed, rewrite) = {
-            let (levels, values) = self.tables();
-            let rows = levels.tables().filter(|_| with_rows).map(Candidate::Rows);
-            let candidates: Vec<_> = rows.chain(values.iter().map(Candidate::Values)).collect();
-            let has_surveyed = self.survey(&candidates, &levels, tolerated);
-            (has_surveyed, self.choose(&candidates, &levels, &values, tolerated, room.available))
+        let core = self.core;
+        let room = core.measure_space();
+        let table_bytes = core.catalogue.now().table_bytes();
+        let is_busy = self.is_under_load();
+
+        // No more garbage is tolerated than the disk has room for.
+        let share_with_room = (room.ample() as f64 / table_bytes.max(1) as f64).max(SHARE_FULL);
+        let usual_share = if is_busy { SHARE_BUSY } else { SHARE_CALM };
+        let tolerated = share_with_room.min(usual_share);
+
+        self.request_flush_if_worthwhile(tolerated, table_bytes);
+
+        // Under load, the next merges remove the hidden rows from the levels anyway.
+        let can_wait_for_merges = is_busy && !is_short_of_room(tolerated);
+        let includes_levels = !has_merged && !can_wait_for_merges;
+
+        // The block releases its references to the tables before the rewrite replaces any.
+        let (has_sampled, rewrite) = {
+            let (levels, values) = self.current_tables();
+
+            let mut candidates = Vec::new();
+            if includes_levels {
+                candidates.extend(levels.tables().map(Candidate::Rows));
+            }
+            candidates.extend(values.iter().map(Candidate::Values));
+
+            let has_sampled = self.renew_estimates(&candidates, &levels, tolerated);
+            let rewrite = self.choose_rewrite(&candidates, &levels, &values, tolerated, room.available);
+            (has_sampled, rewrite)
         };
+
+        let work = BackgroundWork::Reclaim(self.keyspace);
         match rewrite {
             Some(Rewrite::Rows(merge)) => attempt(core, work, || merges::carry_out(core, self.keyspace, *merge)),
             Some(Rewrite::Values(run)) => attempt(core, work, || merges::rewrite_values(core, run)),
             None => {
                 core.signal.forget_failure(work);
-                has_surveyed && tolerated <= SHARE_FULL
+
+                // On a full disk, sampling goes on without a pause.
+                has_sampled && is_disk_full(tolerated)
             }
         }
     }
 
+    /// How long a sign of load counts, and how often the memtable is checked.
     fn interval(&self) -> Duration {
         Duration::from_millis(self.core.options.reclaim_after_ms)
     }
 
-    fn is_busy(&mut self) -> bool {
+    /// Updates the record of load, and returns true if the last sign of load was less than an interval ago.
+    fn is_under_load(&mut self) -> bool {
         let flushes = self.core.counters.flushes.load(Ordering::Relaxed);
-        let (logged_bytes, now) = (self.core.log.bytes_total.load(Ordering::Relaxed), Instant::now());
+        let logged_bytes = self.core.log.bytes_total.load(Ordering::Relaxed);
+        let now = Instant::now();
+
         if flushes != self.load.flushes {
-            self.logged = (logged_bytes, now);
+            self.last_memtable_check = LogProgress { logged_bytes, at: now };
         }
-        self.load.note(flushes, logged_bytes, self.core.options.memtable_bytes, now) < self.interval()
+
+        let calm_for = self.load.note(flushes, logged_bytes, self.core.options.memtable_bytes, now);
+        calm_for < self.interval()
     }
 
-    /// Returns the levels and the value tables. Those above a running flush are left out: the origin of its values would
-    /// lie within the origins of a rewritten run.
-    fn tables(&self) -> (Arc<Levels>, Vec<ValueTable>) {
+    /// Returns the levels, and the value tables that may be rewritten.
+    fn current_tables(&self) -> (Arc<Levels>, Vec<ValueTable>) {
         let flushing_from = self.core.flushing_from.load(Ordering::SeqCst);
-        let now = self.core.catalogue.now();
-        let values = now.values.tables.iter().filter(|_| self.keyspace == Keyspace::Objects);
-        let values = values.take_while(|it| *it.origins.end() < flushing_from).cloned().collect();
-        (Arc::clone(&now.tables[self.keyspace as usize]), values)
+        let contents = self.core.catalogue.now();
+
+        let levels = Arc::clone(&contents.tables[self.keyspace as usize]);
+        if self.keyspace != Keyspace::Objects {
+            return (levels, Vec::new());
+        }
+
+        // A rewritten value table stands for a whole range of table ids, its origins. Tables that are newer than a
+        // running flush are left out, or that range could include the id of a value table that the flush is writing.
+        let before_flush = contents.values.tables.iter().take_while(|values| *values.origins.end() < flushing_from);
+        (levels, before_flush.cloned().collect())
     }
 
-    /// Asks for a flush if that frees enough. Deletes are small, so they may never fill a memtable.
-    fn check_memtable(&mut self, tolerated: f64, table_bytes: u64) {
-        let (core, options) = (self.core, &self.core.options);
-        if !matches!(self.keyspace, Keyspace::Objects | Keyspace::Hints) || self.logged.1.elapsed() < self.interval() {
+    /// Once in an interval, asks for a flush if that would free enough space. Deletes are small, so they may never fill
+    /// a memtable, and until they are flushed the values that they delete do not count as garbage.
+    fn request_flush_if_worthwhile(&mut self, tolerated: f64, table_bytes: u64) {
+        let core = self.core;
+        if !matches!(self.keyspace, Keyspace::Objects | Keyspace::Hints) {
             return;
         }
-        let logged = core.log.bytes_total.load(Ordering::Relaxed);
-        let (before, _) = std::mem::replace(&mut self.logged, (logged, Instant::now()));
-        let now = Arc::clone(&core.catalogue.now());
-        if now.active().is_empty() || !now.waiting().is_empty() {
+        if self.last_memtable_check.at.elapsed() < self.interval() {
             return;
         }
-        let worthwhile = if tolerated <= SHARE_FULL { 0 } else { (table_bytes as f64 * tolerated / 4.0) as u64 };
-        let worthwhile = worthwhile.clamp(options.memtable_bytes / GAIN_PER_MEMTABLE, options.memtable_bytes);
-        let enough = if logged - before < options.memtable_bytes / QUIET_PER_MEMTABLE || tolerated < SHARE_CALM {
-            worthwhile.saturating_sub(core.log.closed_bytes())
+
+        let logged_bytes = core.log.bytes_total.load(Ordering::Relaxed);
+        let logged_bytes_before = self.last_memtable_check.logged_bytes;
+        self.last_memtable_check = LogProgress { logged_bytes, at: Instant::now() };
+
+        let contents = Arc::clone(&core.catalogue.now());
+        if contents.active().is_empty() || !contents.waiting().is_empty() {
+            return;
+        }
+
+        let gain_min = self.worthwhile_gain(tolerated, table_bytes);
+        let is_quiet = logged_bytes - logged_bytes_before < core.options.memtable_bytes / QUIET_DIVISOR;
+        let hidden_bytes_min = if is_quiet || is_short_of_room(tolerated) {
+            // A flush also frees the closed segments of the log.
+            gain_min.saturating_sub(core.log.closed_bytes())
         } else {
             // Overwrites hide about as much as they take, and their memtable fills up by itself.
-            worthwhile + 2 * now.active().bytes()
+            gain_min + 2 * contents.active().bytes()
         };
-        if garbage::hidden_by(now.active().of(self.keyspace), &now.tables[self.keyspace as usize], enough) >= enough {
+
+        let memtable = contents.active().of(self.keyspace);
+        let levels = &contents.tables[self.keyspace as usize];
+        if garbage::hidden_by(memtable, levels, hidden_bytes_min) >= hidden_bytes_min {
             core.wants_flush.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Renews the oldest estimates that are out of date. Returns true if there were any, and all tables could be read.
-    fn survey(&mut self, candidates: &[Candidate<'_>], levels: &Levels, tolerated: f64) -> bool {
+    /// Returns how many bytes an early flush must free: a quarter of the tolerated garbage, within fixed bounds.
+    fn worthwhile_gain(&self, tolerated: f64, table_bytes: u64) -> u64 {
+        let memtable_bytes = self.core.options.memtable_bytes;
+        let gain = if is_disk_full(tolerated) { 0 } else { (table_bytes as f64 * tolerated / 4.0) as u64 };
+        gain.clamp(memtable_bytes / GAIN_DIVISOR, memtable_bytes)
+    }
+
+    /// Spends one turn on sampling the tables whose estimates are out of date, unless sampling is paused. Returns true
+    /// if there were such tables, and all that were sampled could be read.
+    fn renew_estimates(&mut self, candidates: &[Candidate<'_>], levels: &Levels, tolerated: f64) -> bool {
         let began = Instant::now();
-        if began < self.next_survey && tolerated > SHARE_FULL {
+        if began < self.sampling_paused_until && !is_disk_full(tolerated) {
             return false;
         }
+        self.keep_only_estimates_of(candidates);
 
-        let mut old = std::mem::take(&mut self.estimates);
-        let ids = candidates.iter().map(|candidate| candidate.table().info.id);
-        self.estimates = ids.filter_map(|id| old.remove_entry(&id)).collect();
-
-        let samples = (HITS / tolerated) as u64;
+        let samples = (EXPECTED_HITS / tolerated) as u64;
         let outdated = self.outdated(candidates, samples);
-        let mut is_good = !outdated.is_empty();
-        let mut in_vain = Duration::ZERO;
+        let has_outdated = !outdated.is_empty();
 
-        for candidate in outdated.into_iter().take_while(|_| began.elapsed() < SURVEY_TURN) {
+        let mut are_readable = true;
+        let mut wasted_time = Duration::ZERO;
+        for candidate in outdated {
+            if began.elapsed() >= SAMPLING_TURN {
+                break;
+            }
+
+            // A table that is due causes no pause, or clients could make garbage faster than it is found.
             let sampling_began = Instant::now();
             let estimate = self.estimate(candidate, levels, samples);
             if estimate.share < tolerated {
-                in_vain += sampling_began.elapsed();
+                wasted_time += sampling_began.elapsed();
             }
 
-            is_good &= estimate.samples > 0;
+            are_readable &= estimate.samples > 0;
             self.estimates.insert(candidate.table().info.id, estimate);
         }
 
-        self.next_survey = Instant::now() + in_vain.min(SURVEY_TURN * 10).mul_f64(SURVEY_PAUSE * tolerated);
-        is_good
+        let pause = wasted_time.min(SAMPLING_TURN * 10).mul_f64(SAMPLING_PAUSE_FACTOR * tolerated);
+        self.sampling_paused_until = Instant::now() + pause;
+        has_outdated && are_readable
+    }
+
+    fn keep_only_estimates_of(&mut self, candidates: &[Candidate<'_>]) {
+        let mut previous = std::mem::take(&mut self.estimates);
+        let ids = candidates.iter().map(|candidate| candidate.table().info.id);
+        self.estimates = ids.filter_map(|id| previous.remove_entry(&id)).collect();
     }
 
     /// Returns the tables that need a new estimate, beginning with those that have gone longest without one.
     fn outdated<'c>(&self, candidates: &[Candidate<'c>], samples: u64) -> Vec<Candidate<'c>> {
+        // Each table comes with the time since which it has waited, measured in table ids.
         let mut outdated = Vec::new();
 
         for &candidate in candidates {
             let id = candidate.table().info.id;
-            match self.estimates.get(&id) {
-                // A new table had no garbage when it was written, so it waits like one that was sampled then. If new tables came
-                // first, steady flushes would keep the old ones, whose values have expired, from ever being sampled again.
-                None => outdated.push((id, candidate)),
-                Some(estimate) if estimate.flushes != self.load.flushes || 2 * estimate.samples <= samples => {
-                    outdated.push((estimate.next_id, candidate));
-                }
-                Some(_) => {}
+            let Some(estimate) = self.estimates.get(&id) else {
+                // A new table had no garbage when it was written, so it waits like one that was sampled then. If new
+                // tables came first, steady flushes would keep the old ones, whose values have expired, from ever being
+                // sampled again.
+                outdated.push((id, candidate));
+                continue;
+            };
+
+            let predates_a_flush = estimate.flushes != self.load.flushes;
+            let is_too_coarse = 2 * estimate.samples <= samples;
+            if predates_a_flush || is_too_coarse {
+                outdated.push((estimate.next_id, candidate));
             }
         }
 
@@ -215,26 +316,29 @@ impl<'a> Reclaimer<'a> {
         outdated.into_iter().map(|(_, candidate)| candidate).collect()
     }
 
-    fn estimate(&self, candidate: Candidate<'_>, levels: &Levels, samples: u64) -> Estimate {
-        let unread =
-            Estimate { share: 0.0, samples: 0, flushes: self.load.flushes, next_id: self.core.catalogue.next_id() };
+    fn estimate(&self, candidate: Candidate<'_>, levels: &Levels, samples: u64) -> GarbageEstimate {
+        let flushes = self.load.flushes;
+        let next_id = self.core.catalogue.next_id();
 
-        match candidate.garbage(levels, samples) {
-            Ok(share) => Estimate { share, samples, ..unread },
-            Err(_) => unread,
+        match candidate.garbage_share(levels, samples) {
+            Ok(share) => GarbageEstimate { share, samples, flushes, next_id },
+            Err(_) => GarbageEstimate { share: 0.0, samples: 0, flushes, next_id },
         }
     }
 
+    /// The estimated share of garbage, or 0 if the table was not sampled yet.
     fn share(&self, candidate: Candidate<'_>) -> f64 {
         self.estimates.get(&candidate.table().info.id).map_or(0.0, |estimate| estimate.share)
     }
 
+    /// The estimated size of the table after a rewrite.
     fn live_bytes(&self, candidate: Candidate<'_>) -> u64 {
-        (candidate.table().info.bytes as f64 * (1.0 - self.share(candidate))) as u64
+        let live_share = 1.0 - self.share(candidate);
+        (candidate.table().info.bytes as f64 * live_share) as u64
     }
 
-    /// Chooses a value table whose damage was given up, or the table with the most garbage, or small value tables.
-    fn choose(
+    /// Chooses what to rewrite, if anything. `available` is the free space on the disk.
+    fn choose_rewrite(
         &self,
         candidates: &[Candidate<'_>],
         levels: &Levels,
@@ -242,57 +346,106 @@ impl<'a> Reclaimer<'a> {
         tolerated: f64,
         available: u64,
     ) -> Option<Rewrite> {
-        let (damages, options) = (&self.core.catalogue.shared.damages, &self.core.options);
-        if let Some(damaged) = values.iter().find(|it| it.table.has_damage() && damages.is_given_up(it.table.info.id)) {
-            return Some(Rewrite::Values(vec![damaged.clone()]));
+        // First comes a damaged value table, once the store has allowed the engine to drop its unreadable values.
+        let damages = &self.core.catalogue.shared.damages;
+        for value_table in values {
+            if value_table.table.has_damage() && damages.is_given_up(value_table.table.info.id) {
+                return Some(Rewrite::Values(vec![value_table.clone()]));
+            }
         }
-        let is_due = |candidate: &&Candidate<'_>| {
-            self.share(**candidate) >= tolerated && self.live_bytes(**candidate) < available
-        };
-        // A flush gives no larger table, and one of this size is never rewritten for its size.
-        let full_bytes = options.table_bytes.min(options.memtable_bytes).min(available / 2);
-        match candidates.iter().filter(is_due).max_by(|a, b| self.share(**a).total_cmp(&self.share(**b))) {
+
+        // Value tables are joined only up to this size. A flush gives no larger table, and a table of this size is
+        // never rewritten for being small.
+        let options = &self.core.options;
+        let joined_bytes_max = options.table_bytes.min(options.memtable_bytes).min(available / 2);
+
+        match self.with_most_garbage(candidates, tolerated, available) {
             Some(Candidate::Rows(table)) => Some(Rewrite::Rows(Box::new(levels.rewrite_of(table)))),
             Some(Candidate::Values(worst)) => {
-                let at = values.partition_point(|it| it.origins.start() < worst.origins.start());
-                Some(Rewrite::Values(self.with_neighbours(values, at, tolerated, full_bytes).to_vec()))
+                let index = values.partition_point(|other| other.origins.start() < worst.origins.start());
+                let run = self.with_neighbours(values, index, tolerated, joined_bytes_max);
+                Some(Rewrite::Values(run.to_vec()))
             }
             None => {
-                values.windows(SMALL_RUN).find(|run| are_small(run, full_bytes)).map(|run| Rewrite::Values(run.into()))
+                let run = values.windows(VALUE_TABLES_PER_REWRITE).find(|run| are_small(run, joined_bytes_max))?;
+                Some(Rewrite::Values(run.to_vec()))
             }
         }
     }
 
-    /// Extends a run by the neighbours that are due too, or that add little, while the result fits into one table.
+    /// Returns the table with the largest share of garbage among those that are due, and whose rewrite fits on the
+    /// disk.
+    fn with_most_garbage<'c>(
+        &self,
+        candidates: &[Candidate<'c>],
+        tolerated: f64,
+        available: u64,
+    ) -> Option<Candidate<'c>> {
+        candidates
+            .iter()
+            .copied()
+            .filter(|&candidate| self.share(candidate) >= tolerated)
+            .filter(|&candidate| self.live_bytes(candidate) < available)
+            .max_by(|&a, &b| self.share(a).total_cmp(&self.share(b)))
+    }
+
+    /// Returns the value table at `index` together with the neighbours that are worth rewriting with it. These are due
+    /// too, or add little. The run grows first to the left and then to the right, while the result fits into one table.
     fn with_neighbours<'v>(
         &self,
         all: &'v [ValueTable],
-        at: usize,
+        index: usize,
         tolerated: f64,
-        full_bytes: u64,
+        joined_bytes_max: u64,
     ) -> &'v [ValueTable] {
-        let own_bytes = self.live_bytes(Candidate::Values(&all[at]));
-        let (mut bytes, mut left) = (own_bytes, SMALL_RUN);
-        let mut joins = |neighbour: &&ValueTable| {
-            let candidate = Candidate::Values(neighbour);
-            let live = self.live_bytes(candidate);
-            let is_cheap = self.share(candidate) >= tolerated || live <= own_bytes / 2;
-            let joins = is_cheap && left > 1 && bytes + live <= full_bytes;
-            if joins {
-                (bytes, left) = (bytes + live, left - 1);
+        let own_bytes = self.live_bytes(Candidate::Values(&all[index]));
+        let is_worth_joining =
+            |neighbour| self.share(neighbour) >= tolerated || self.live_bytes(neighbour) <= own_bytes / 2;
+
+        let mut run = index..index + 1;
+        let mut run_bytes = own_bytes;
+
+        while run.start > 0 && run.len() < VALUE_TABLES_PER_REWRITE {
+            let neighbour = Candidate::Values(&all[run.start - 1]);
+            if !is_worth_joining(neighbour) || run_bytes + self.live_bytes(neighbour) > joined_bytes_max {
+                break;
             }
-            joins
-        };
-        let before = all[..at].iter().rev().take_while(&mut joins).count();
-        let after = all[at + 1..].iter().take_while(&mut joins).count();
-        &all[at - before..=at + after]
+            run.start -= 1;
+            run_bytes += self.live_bytes(neighbour);
+        }
+
+        while run.end < all.len() && run.len() < VALUE_TABLES_PER_REWRITE {
+            let neighbour = Candidate::Values(&all[run.end]);
+            if !is_worth_joining(neighbour) || run_bytes + self.live_bytes(neighbour) > joined_bytes_max {
+                break;
+            }
+            run.end += 1;
+            run_bytes += self.live_bytes(neighbour);
+        }
+
+        &all[run]
     }
 }
 
-/// True if the tables fit into one, which is at least twice as large as each. So no value is rewritten often for this.
-fn are_small(run: &[ValueTable], full_bytes: u64) -> bool {
-    let bytes: u64 = run.iter().map(|it| it.table.info.bytes).sum();
-    bytes <= full_bytes && run.iter().all(|it| 2 * it.table.info.bytes <= bytes && !it.table.has_damage())
+/// True if a lack of room has pushed the tolerated share below its usual values.
+fn is_short_of_room(tolerated: f64) -> bool {
+    tolerated < SHARE_CALM
+}
+
+/// True if a lack of room has pushed the tolerated share down to its minimum.
+fn is_disk_full(tolerated: f64) -> bool {
+    tolerated <= SHARE_FULL
+}
+
+/// True if these value tables should be joined because they are small.
+fn are_small(run: &[ValueTable], joined_bytes_max: u64) -> bool {
+    let joined_bytes: u64 = run.iter().map(|values| values.table.info.bytes).sum();
+    if joined_bytes > joined_bytes_max {
+        return false;
+    }
+
+    // Each value moves to a table of at least twice the size, so no value is rewritten often for this reason.
+    run.iter().all(|values| 2 * values.table.info.bytes <= joined_bytes && !values.table.has_damage())
 }
 
 #[cfg(test)]

@@ -6,13 +6,14 @@ use rondo_ring::Random;
 
 use super::*;
 use crate::Keyspace;
+use crate::disk::damage::Damages;
 use crate::disk::table::{TableInfo, TableKind, TablesShared};
 
 /// The sizes relate as the defaults do with values of 100 bytes.
 const TABLE_ROWS: usize = 120;
 const FLUSH_ROWS: usize = 40;
 const MERGE_BYTES: u64 = 24 * TABLE_ROWS as u64;
-const TIERS: Style = Style::Tiers { merge_bytes: MERGE_BYTES };
+const TIERS: MergeStyle = MergeStyle::Tiers { merge_bytes: MERGE_BYTES };
 
 /// `None` is a removal.
 type Rows = BTreeMap<u64, Option<u64>>;
@@ -20,7 +21,7 @@ type Rows = BTreeMap<u64, Option<u64>>;
 struct Tree {
     levels: Levels,
     rows: HashMap<u64, Rows>,
-    style: Style,
+    style: MergeStyle,
     written: u64,
     largest_merge: u64,
     dir: tempfile::TempDir,
@@ -28,7 +29,7 @@ struct Tree {
 }
 
 impl Tree {
-    fn new(style: Style) -> Self {
+    fn new(style: MergeStyle) -> Self {
         let (dir, shared) = (tempfile::tempdir().unwrap(), Arc::new(TablesShared::new(1 << 20)));
         Self { levels: Levels::default(), rows: HashMap::new(), style, written: 0, largest_merge: 0, dir, shared }
     }
@@ -47,11 +48,11 @@ impl Tree {
     /// Adds a table to level 0, and carries out all merges that are due.
     fn flush(&mut self, rows: Rows) {
         let table = self.table(rows);
-        self.levels = self.levels.with(table);
-        let limits = Limits { level_bytes: 4 * TABLE_ROWS as u64, fresh_bytes: u64::MAX, style: self.style };
+        self.levels = self.levels.after_flush(table);
+        let limits = MergeLimits { level_1_bytes: 4 * TABLE_ROWS as u64, level_0_bytes: u64::MAX, style: self.style };
         while let Some(merge) = self.levels.next_merge(limits, &Damages::default()) {
             let made = merge.movable(TABLE_ROWS as u64).unwrap_or_else(|| self.rewrite(&merge));
-            self.levels = self.levels.merged(&merge, made);
+            self.levels = self.levels.after_merge(&merge, made);
             let mut neighbours = self.levels.0[1..].iter().flat_map(|level| level.windows(2));
             assert!(neighbours.all(|pair| pair[0].info.last < pair[1].info.first));
         }
@@ -61,7 +62,7 @@ impl Tree {
         let mut rows: Vec<_> = self.newest(merge.tables()).into_iter().collect();
         rows.retain(|(_, value)| value.is_some() || !merge.is_deepest);
         self.written += rows.len() as u64;
-        self.largest_merge = self.largest_merge.max(bytes(merge.tables()));
+        self.largest_merge = self.largest_merge.max(total_bytes(merge.tables()));
         let table_rows = if merge.to == 0 { usize::MAX } else { TABLE_ROWS };
         rows.chunks(table_rows).map(|rows| self.table(rows.iter().copied().collect())).collect()
     }
@@ -79,7 +80,7 @@ impl Tree {
         let (mut random, mut most) = (Random::new(1), 0);
         for flush in 0..flushes {
             self.flush((0..FLUSH_ROWS).map(|_| (random.below(keys), Some(flush))).collect());
-            most = most.max(bytes(self.levels.tables()));
+            most = most.max(total_bytes(self.levels.tables()));
         }
         most
     }
@@ -87,7 +88,7 @@ impl Tree {
 
 #[test]
 fn tiers_write_a_third_fewer_rows_than_levels_in_merges_of_a_limited_size() {
-    let [mut levels, mut tiers] = [Style::Levels, TIERS].map(Tree::new);
+    let [mut levels, mut tiers] = [MergeStyle::Levels, TIERS].map(Tree::new);
     levels.fill(250, u64::MAX);
     tiers.fill(250, u64::MAX);
     assert!(tiers.written * 3 < levels.written * 2, "{} against {}", tiers.written, levels.written);
@@ -96,7 +97,7 @@ fn tiers_write_a_third_fewer_rows_than_levels_in_merges_of_a_limited_size() {
 
 #[test]
 fn tiers_without_room_merge_few_tables_at_a_time() {
-    let mut tree = Tree::new(Style::Tiers { merge_bytes: 0 });
+    let mut tree = Tree::new(MergeStyle::Tiers { merge_bytes: 0 });
     tree.fill(250, u64::MAX);
     assert!(tree.largest_merge <= 10 * TABLE_ROWS as u64, "{}", tree.largest_merge);
 }
@@ -124,7 +125,7 @@ fn no_merge_brings_back_an_older_row() {
         let (mut tree, mut model, mut random) = (Tree::new(TIERS), Rows::new(), Random::new(seed));
         for flush in 0..300 {
             if flush % 30 == 0 {
-                tree.style = [Style::Levels, TIERS, TIERS, Style::Tiers { merge_bytes: 0 }][random.index(4)];
+                tree.style = [MergeStyle::Levels, TIERS, TIERS, MergeStyle::Tiers { merge_bytes: 0 }][random.index(4)];
             }
             let (start, width) = [(0, 6_000), (random.below(6_000), 100)][random.index(2)];
             let mut row = || (start + random.below(width), (random.below(12) >= seed).then_some(flush));

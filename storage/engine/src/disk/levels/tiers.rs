@@ -1,63 +1,92 @@
-//! Merges in tiers, for keys in random order (`docs/decisions/0028-a-table-layer-of-our-own.md`).
+//! Chooses merges in *tiers*, the style of compaction that suits keys in random order
+//! (`docs/decisions/0028-a-table-layer-of-our-own.md`).
 //!
-//! The levels fill from the bottom. Tables sink as they are while there is nothing below them, so each level holds a run
-//! of its own until all are taken. Then one merge passes through several levels, and writes each row once where merges from
-//! level to level would write it for each of them. A merge takes only a range of keys, which limits its time and its room.
+//! The levels fill from the bottom. While there is nothing below a table, it *sinks* to the next level without being
+//! rewritten. So each level comes to hold a sorted run of its own, until all levels are taken. Then one merge passes
+//! through several levels. It writes each row once, where merges from level to level would write it once for each
+//! level. A merge takes only a range of keys, which limits its time and the disk space that it needs.
 
-use std::sync::Arc;
-
-use super::{LEVELS, Levels, Merge, bytes};
-use crate::disk::table::Table;
+use super::{LEVELS, Levels, Merge, total_bytes};
 
 const BOTTOM: usize = LEVELS - 1;
-/// A level takes in those above it once it is no more than this many times as large as all of them together. This also
-/// limits the garbage of overwrites.
+/// The levels above a level are merged into it once it is no more than this many times as large as all of them
+/// together. This also limits the garbage that overwrites leave.
 const RATIO_MIN: f64 = 1.5;
 
 impl Levels {
-    /// Finds neighbouring tables with nothing below them in the next level.
-    pub(super) fn sinking(&self) -> Option<Merge> {
-        (1..BOTTOM).rev().find_map(|level| {
-            let is_free = |first: &[u8], last: &[u8]| self.overlapping(level + 1, first, last).is_empty();
-            let start = self.0[level].iter().position(|table| is_free(&table.info.first, &table.info.last))?;
-            let tables = &self.0[level][start..];
-            // A table with removals goes alone, because it may be rewritten without them.
-            let joins =
-                |table: &&Arc<Table>| table.info.removals == 0 && is_free(&tables[0].info.first, &table.info.last);
-            let count = tables.iter().take_while(joins).count().max(1);
-            Some(self.merge(vec![tables[..count].to_vec()], level, level + 1))
-        })
+    /// Returns a merge of tables that have nothing below them in the next level. The deepest such tables come first.
+    pub(super) fn sinking_merge(&self) -> Option<Merge> {
+        (1..BOTTOM).rev().find_map(|level| self.sinking_merge_from(level))
     }
 
-    /// Returns a merge that relieves level 1. No table may be [`sinking`](Self::sinking).
-    pub(super) fn relieving(&self, level_bytes: u64, bytes_max: u64) -> Option<Merge> {
-        self.column(self.outweighed(level_bytes).unwrap_or(2), bytes_max)
+    fn sinking_merge_from(&self, level: usize) -> Option<Merge> {
+        let is_free_below = |first: &[u8], last: &[u8]| self.overlapping(level + 1, first, last).is_empty();
+
+        let start = self.0[level].iter().position(|table| is_free_below(&table.info.first, &table.info.last))?;
+        let tables = &self.0[level][start..];
+
+        // Neighbours sink together if their whole range is free. A table with removals goes alone, because it may be
+        // rewritten without them.
+        let first_key = &tables[0].info.first;
+        let together =
+            tables.iter().take_while(|table| table.info.removals == 0 && is_free_below(first_key, &table.info.last));
+        let count = together.count().max(1);
+
+        Some(self.merge_of(vec![tables[..count].to_vec()], level, level + 1))
     }
 
-    /// Returns a merge into the deepest level, if those above it may hide too much of it.
-    pub(super) fn settling(&self, level_bytes: u64, bytes_max: u64) -> Option<Merge> {
-        self.column(self.outweighed(level_bytes).filter(|&level| level == BOTTOM)?, bytes_max)
+    /// Returns a merge that helps to make room in level 1, which is full. No table may be able to sink.
+    pub(super) fn merge_from_top(&self, level_1_bytes: u64, bytes_max: u64) -> Option<Merge> {
+        let target = self.deepest_outweighed_level(level_1_bytes).unwrap_or(2);
+        self.cheapest_merge_into(target, bytes_max)
     }
 
-    /// Returns the deepest level that is small beside those above it.
-    fn outweighed(&self, level_bytes: u64) -> Option<usize> {
-        let above = |level: usize| bytes(self.0[1..level].iter().flatten()) as f64;
-        // With much data the levels must differ more, or level 2 would be many times as large as level 1.
-        let growth = (above(LEVELS) / level_bytes as f64).powf(1.0 / (BOTTOM - 1) as f64);
+    /// Returns a merge into the deepest level, if the levels above it are so large that they may hide much of it.
+    pub(super) fn merge_into_bottom(&self, level_1_bytes: u64, bytes_max: u64) -> Option<Merge> {
+        if self.deepest_outweighed_level(level_1_bytes) != Some(BOTTOM) {
+            return None;
+        }
+        self.cheapest_merge_into(BOTTOM, bytes_max)
+    }
+
+    /// Returns the deepest level that is small compared with the levels above it, not counting level 0.
+    fn deepest_outweighed_level(&self, level_1_bytes: u64) -> Option<usize> {
+        let bytes_above = |level: usize| total_bytes(self.0[1..level].iter().flatten()) as f64;
+
+        // With much data the levels must differ by more than `RATIO_MIN`, or level 2 would be many times as large as
+        // level 1. `growth` is the factor for each level that leads from the limit of level 1 to the size of all data.
+        let all_bytes = bytes_above(LEVELS);
+        let growth = (all_bytes / level_1_bytes as f64).powf(1.0 / (BOTTOM - 1) as f64);
         let ratio = RATIO_MIN.max(growth - 1.0);
-        (2..LEVELS).rfind(|&level| bytes(&self.0[level]) as f64 <= ratio * above(level))
+
+        (2..LEVELS).rfind(|&level| total_bytes(&self.0[level]) as f64 <= ratio * bytes_above(level))
     }
 
-    /// Chooses a table, and all below it down to level `to`. It is in the highest level from which that is at most
-    /// `bytes_max`, or else directly above `to`. There it is the one that rewrites the least for the bytes that it brings down.
-    fn column(&self, to: usize, bytes_max: u64) -> Option<Merge> {
-        let cost = |merge: &Merge| {
-            let lower = bytes(merge.sources.last().into_iter().flatten());
-            lower * 1_000 / (bytes(merge.tables()) - lower).max(1)
-        };
-        (1..to).find_map(|from| {
-            let merges = self.0[from].iter().map(|table| self.merge(vec![vec![Arc::clone(table)]], from, to));
-            merges.filter(|merge| from + 1 == to || bytes(merge.tables()) <= bytes_max).min_by_key(cost)
-        })
+    /// Returns a merge of one table with everything below it, down to level `to`.
+    ///
+    /// The table is from the highest level in which such a merge takes at most `bytes_max`. Within that level, it is
+    /// the table whose merge costs the least.
+    fn cheapest_merge_into(&self, to: usize, bytes_max: u64) -> Option<Merge> {
+        for from in 1..to {
+            // No merge is smaller than one from the level directly above, so the limit does not apply there.
+            let is_directly_above = from + 1 == to;
+
+            let cheapest = self.0[from]
+                .iter()
+                .map(|table| self.merge_of_table(table, from, to))
+                .filter(|merge| is_directly_above || total_bytes(merge.tables()) <= bytes_max)
+                .min_by_key(cost);
+            if cheapest.is_some() {
+                return cheapest;
+            }
+        }
+        None
     }
+}
+
+/// Returns the bytes of the target level that a merge rewrites, for each thousand bytes that it brings down.
+fn cost(merge: &Merge) -> u64 {
+    let lower_bytes = total_bytes(merge.lower_tables());
+    let upper_bytes = total_bytes(merge.tables()) - lower_bytes;
+    lower_bytes * 1_000 / upper_bytes.max(1)
 }

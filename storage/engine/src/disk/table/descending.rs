@@ -1,42 +1,65 @@
-//! Iteration over the rows of a table from the highest key to the lowest, a block at a time.
+//! Iterates over the rows of a table from the highest key to the lowest, for scans in descending order.
+//!
+//! The iteration walks backwards through three nested lists: the top of the table's index, the part of the index to
+//! which each entry leads, and the block of rows to which each entry of that part leads. It reads a block at a time.
 
+use super::Table;
 use super::block::Block;
-use super::{Table, TableContent};
 use crate::disk::row::{IoMode, ReadError, Source};
 
 impl Table {
     /// Returns the rows with `from <= key < to`, the highest key first. Waits for the disk. After an error it continues
     /// with the block before.
     pub(in crate::disk) fn rows_descending<'a>(&'a self, from: &'a [u8], to: Option<&'a [u8]>) -> Source<'a> {
-        let Some(TableContent { top, .. }) = &self.content else {
-            return failed(self.damaged(&self.info.first, &self.info.last));
+        let top = match self.top() {
+            Ok(top) => top,
+            Err(error) => return only_error(error),
         };
-        let rows = entries_below(top, to).flat_map(move |part_at| self.rows_of_part(top, part_at, to));
-        Box::new(rows.take_while(move |row| !row.as_ref().is_ok_and(|row| *row.key < *from)))
+
+        let rows = entries_below(top, to).flat_map(move |part_number| self.rows_of_part(top, part_number, to));
+        Box::new(rows.take_while(move |row| match row {
+            Ok(row) => *row.key >= *from,
+            Err(_) => true,
+        }))
     }
 
-    fn rows_of_part<'a>(&'a self, top: &'a Block, part_at: usize, to: Option<&'a [u8]>) -> Source<'a> {
-        let part = match self.part(top, part_at, IoMode::Blocking) {
+    /// Returns the rows below `to` to which one part of the index leads, the highest key first.
+    fn rows_of_part<'a>(&'a self, top: &'a Block, part_number: usize, to: Option<&'a [u8]>) -> Source<'a> {
+        let part = match self.index_part(top, part_number, IoMode::Blocking) {
             Ok(part) => part,
-            Err(error) => return failed(error),
+            Err(error) => return only_error(error),
         };
-        Box::new(entries_below(&part, to).flat_map(move |at| {
-            let block = self.block(part.place(at), IoMode::Blocking, || self.key_bounds(top, part_at, &part, at));
-            block.map_or_else(failed, |block| rows_of_block(block, to))
+
+        Box::new(entries_below(&part, to).flat_map(move |block_number| {
+            let bounds = || self.block_bounds(top, part_number, &part, block_number);
+            match self.read_block(part.place(block_number), IoMode::Blocking, bounds) {
+                Ok(block) => rows_of_block(block, to),
+                Err(error) => only_error(error),
+            }
         }))
     }
 }
 
+/// Returns the rows of a block that are below `to`, the highest key first.
 fn rows_of_block(block: Block, to: Option<&[u8]>) -> Source<'static> {
-    let end = to.map_or(block.rows(), |to| block.lower_bound(to));
-    Box::new((0..end).rev().map(move |at| Ok(block.row(at))))
+    let end = match to {
+        Some(to) => block.lower_bound(to),
+        None => block.rows(),
+    };
+    Box::new((0..end).rev().map(move |row| Ok(block.row(row))))
 }
 
-/// The rows of an index that can lead to keys below `to`, the last one first.
+/// Returns the numbers of the entries of an index that can lead to keys below `to`, the last one first.
 fn entries_below(index: &Block, to: Option<&[u8]>) -> impl Iterator<Item = usize> + use<> {
-    (0..to.map_or(index.rows(), |to| index.rows().min(index.lower_bound(to) + 1))).rev()
+    let end = match to {
+        // The key of an entry is greater than all keys to which it leads, so the first entry at or above `to` counts
+        // too.
+        Some(to) => index.rows().min(index.lower_bound(to) + 1),
+        None => index.rows(),
+    };
+    (0..end).rev()
 }
 
-fn failed<'a>(error: ReadError) -> Source<'a> {
+fn only_error<'a>(error: ReadError) -> Source<'a> {
     Box::new(std::iter::once(Err(error)))
 }

@@ -1,12 +1,17 @@
-//! The file of a table. A caller can ask not to wait for the disk. The read then succeeds only if the kernel's page
-//! cache has all the data.
+//! Reads bytes from the file of a table, either waiting for the disk or not.
 //!
-//! `RWF_NOWAIT` (preadv2(2), Linux 4.14) gives up if a page is missing. This alone is not enough. The kernel requests
-//! the page from the disk before it gives up, and a disk that hangs accepts only a limited number of requests before
-//! the next one blocks. So mincore(2) first checks which pages are cached. It needs a memory map of the file, which is
-//! never read, because a disk error would raise a signal there. In two rare cases a read still sends one request to the
-//! disk: if the page leaves the cache in between, or if an earlier sequential read has marked it as the page at which
-//! the kernel reads ahead.
+//! The threads that serve requests must never wait for the disk, so they read with [`IoMode::NonBlocking`]. Such a read
+//! succeeds only if the kernel's page cache has all the data. It takes two system calls:
+//!
+//! 1. mincore(2) checks whether the pages are cached. It needs a memory map of the file. The map itself is never read,
+//!    because a disk error would then raise a signal.
+//! 2. preadv2(2) with `RWF_NOWAIT` (Linux 4.14) copies the data, and gives up if a page is missing.
+//!
+//! The second call alone is not enough. The kernel requests a missing page from the disk before it gives up, and a disk
+//! that hangs accepts only a limited number of requests before the next one blocks.
+//!
+//! In two rare cases a read still sends one request to the disk: if the page leaves the cache between the calls, or if
+//! an earlier sequential read has marked it as the page at which the kernel reads ahead.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -22,15 +27,15 @@ use rustix::buffer::spare_capacity;
 use super::super::call_timer::PendingCalls;
 use super::super::row::{IoMode, ReadError};
 
-/// Maximum number of pages in a read that does not wait. A worker copies 256 KiB in about 20 µs.
+/// The maximum number of pages in a read that does not wait. A worker copies 256 KiB in about 20 µs.
 const PAGES_MAX: usize = 65;
 /// Prevents updates of the file's access time, which are writes that can wait for the file system's journal. Only the
-/// owner of a file may use this flag. For other users, mincore(2) reports every page as cached.
-const FLAGS: i32 = rondo_platform::NO_ACCESS_TIME;
+/// owner of a file may use this flag.
+const OPEN_FLAGS: i32 = rondo_platform::NO_ACCESS_TIME;
 
 pub(super) struct TableFile {
     file: File,
-    /// `None`: it cannot be determined which pages are in memory, so every read may wait.
+    /// The map for mincore(2). `None` if it cannot be determined which pages are in memory, so every read may wait.
     map: Option<MmapRaw>,
     page_bytes: usize,
     /// The reads of all tables that may wait for the disk.
@@ -44,30 +49,36 @@ impl TableFile {
     /// The file cannot be opened.
     pub(super) fn open(path: &Path, reads: Arc<PendingCalls>) -> io::Result<Self> {
         let page_bytes = rustix::param::page_size();
-        let own = OpenOptions::new().read(true).custom_flags(FLAGS).open(path);
-        match own {
+
+        match OpenOptions::new().read(true).custom_flags(OPEN_FLAGS).open(path) {
+            Ok(file) => {
+                let map = map_if_useful(&file);
+                Ok(Self { file, map, page_bytes, reads })
+            }
+            // The file belongs to another user. A map is then useless, because mincore(2) reports every page as cached.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 Ok(Self { file: File::open(path)?, map: None, page_bytes, reads })
             }
             Err(error) => Err(error),
-            Ok(file) => {
-                let can_ask = read_without_waiting(&file, &mut [0], 0)
-                    .map_or_else(|error| error.kind() == io::ErrorKind::WouldBlock, |()| true);
-                let map = can_ask.then(|| MmapOptions::new().map_raw_read_only(&file).ok()).flatten();
-                Ok(Self { file, map, page_bytes, reads })
-            }
         }
     }
 
     /// Reads `len` bytes from `offset` on.
     pub(super) fn read(&self, offset: u64, len: usize, mode: IoMode) -> Result<Bytes, ReadError> {
-        if mode == IoMode::NonBlocking && !self.is_in_memory(offset, len) {
+        match mode {
+            IoMode::Blocking => {
+                let read = self.reads.track(|| read_exactly(&self.file, offset, len));
+                read.map(Bytes::from).map_err(|error| read_error(&error))
+            }
+            IoMode::NonBlocking => self.read_from_page_cache(offset, len),
+        }
+    }
+
+    fn read_from_page_cache(&self, offset: u64, len: usize) -> Result<Bytes, ReadError> {
+        if !self.is_in_memory(offset, len) {
             return Err(ReadError::NeedsDisk);
         }
-        if mode == IoMode::Blocking {
-            let read = self.reads.track(|| read_exactly(&self.file, offset, len));
-            return read.map(Bytes::from).map_err(|error| refusal(&error));
-        }
+
         let mut bytes = vec![0; len];
         read_without_waiting(&self.file, &mut bytes, offset).map_err(|_| ReadError::NeedsDisk)?;
         Ok(bytes.into())
@@ -78,46 +89,72 @@ impl TableFile {
         rondo_platform::begin_read(&self.file, offset, len);
     }
 
-    /// False also if that cannot be determined.
+    /// True if the page cache has all these bytes. False also if that cannot be determined.
     pub(super) fn is_in_memory(&self, offset: u64, len: usize) -> bool {
         let Some(map) = &self.map else { return false };
         let Some((start, count)) = self.pages_of(map.len(), offset, len) else { return false };
+
         let mut pages = [0_u8; PAGES_MAX];
         // SAFETY: the address is within the map. It is a multiple of the page size, because the map begins at one.
         // `pages` has an entry for each of the `count` pages, and the last of them begins within the map.
         #[allow(unsafe_code, reason = "there is no safe wrapper of mincore")]
-        let asked = unsafe {
+        let status = unsafe {
             libc::mincore(map.as_mut_ptr().add(start).cast(), count * self.page_bytes, pages.as_mut_ptr().cast())
         };
-        asked == 0 && pages[..count].iter().all(|page| page & 1 == 1)
+
+        // The lowest bit of each entry is set if that page is cached.
+        status == 0 && pages[..count].iter().all(|page| page & 1 == 1)
     }
 
-    /// Returns the offset of the first page in the map and the number of pages, or `None` if the range cannot be
-    /// checked.
+    /// Returns the offset of the first page of a byte range, and the number of its pages. Returns `None` if the range
+    /// cannot be checked.
     fn pages_of(&self, map_len: usize, offset: u64, len: usize) -> Option<(usize, usize)> {
         let offset = usize::try_from(offset).ok()?;
         let end = offset.checked_add(len)?;
+        if len == 0 || end > map_len {
+            return None;
+        }
+
         let start = offset / self.page_bytes * self.page_bytes;
         let count = (end - start).div_ceil(self.page_bytes);
-        (len > 0 && end <= map_len && count <= PAGES_MAX).then_some((start, count))
+        if count > PAGES_MAX {
+            return None;
+        }
+        Some((start, count))
     }
+}
+
+/// Maps the file into memory, if a trial shows that it can be read without waiting.
+fn map_if_useful(file: &File) -> Option<MmapRaw> {
+    let is_supported = match read_without_waiting(file, &mut [0], 0) {
+        Ok(()) => true,
+        Err(error) => error.kind() == io::ErrorKind::WouldBlock,
+    };
+    if !is_supported {
+        return None;
+    }
+    MmapOptions::new().map_raw_read_only(file).ok()
 }
 
 /// Reads into a new buffer, without filling it with zeros first.
 fn read_exactly(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(len);
+
     while bytes.len() < len {
-        let at = offset + bytes.len() as u64;
-        if rustix::io::retry_on_intr(|| rustix::io::pread(file, spare_capacity(&mut bytes), at))? == 0 {
+        let position = offset + bytes.len() as u64;
+        let count = rustix::io::retry_on_intr(|| rustix::io::pread(file, spare_capacity(&mut bytes), position))?;
+        if count == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
+
+    // The buffer's capacity may be larger than was asked for.
     bytes.truncate(len);
     Ok(bytes)
 }
 
-/// A file that ends early was truncated, so no later read can succeed.
-fn refusal(error: &io::Error) -> ReadError {
+/// Converts the error of a read. A file that ends early counts as damaged, because no later read can succeed.
+fn read_error(error: &io::Error) -> ReadError {
     match error.kind() {
         io::ErrorKind::UnexpectedEof => ReadError::Damaged("a table file is truncated".to_owned()),
         _ => ReadError::Disk(error.to_string()),

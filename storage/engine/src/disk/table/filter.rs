@@ -1,13 +1,18 @@
-//! A bloom filter over the keys of a table (Bloom, 1970). All bits of a key are in one cache line (Putze, Sanders and
-//! Singler, 2007), and double hashing selects them (Kirsch and Mitzenmacher, 2006).
+//! A Bloom filter over the keys of a table (Bloom, 1970). It is kept in memory, and lets a lookup skip most tables that
+//! do not have its key.
+//!
+//! The filter is divided into *lines* of the size of a CPU cache line. All bits of a key are in one line (Putze,
+//! Sanders and Singler, 2007), and double hashing selects them (Kirsch and Mitzenmacher, 2006).
+
+use std::ops::Range;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// With ten bits per key, about one in 70 lookups of an absent key is a false positive.
 const BITS_PER_KEY: usize = 10;
-const PROBES: usize = 6;
-/// Size of a cache line of the processor.
+/// The number of bits that each key sets.
+const PROBES: u32 = 6;
 const LINE_BYTES: usize = 64;
 const LINE_BITS: u32 = 512;
 
@@ -20,16 +25,24 @@ impl KeyHash {
         Self(xxh3_64(key))
     }
 
-    /// Returns the line of this key among `lines`, from the upper half of the hash.
-    fn line(self, lines: usize) -> usize {
+    /// Returns the bytes of the key's line, in a filter with this many lines. The upper bits of the hash choose it.
+    fn line(self, lines: usize) -> Range<usize> {
+        // This scales the hash to `0..lines` without a division.
         let line = (u128::from(self.0) * lines as u128) >> u64::BITS;
-        usize::try_from(line).expect("invariant: below the number of lines")
+        let line = usize::try_from(line).expect("invariant: below the number of lines");
+
+        let start = line * LINE_BYTES;
+        start..start + LINE_BYTES
     }
 
-    /// Returns the bits within the line, from the lower half of the hash.
+    /// Returns the key's bits within its line. The lower half of the hash chooses them.
     fn bits(self) -> impl Iterator<Item = usize> {
-        let (first, step) = ((self.0 as u32) & 0xFFFF, ((self.0 as u32) >> 16) | 1);
-        (0..PROBES as u32).map(move |probe| (first.wrapping_add(probe.wrapping_mul(step)) % LINE_BITS) as usize)
+        let lower_half = self.0 as u32;
+        let first = lower_half & 0xFFFF;
+
+        // The length of a line is a power of two, so an odd step never reaches the same bit twice.
+        let step = (lower_half >> 16) | 1;
+        (0..PROBES).map(move |probe| (first.wrapping_add(probe.wrapping_mul(step)) % LINE_BITS) as usize)
     }
 }
 
@@ -37,25 +50,32 @@ impl KeyHash {
 pub(super) struct Filter(Bytes);
 
 impl Filter {
-    /// Builds the filter of a table with these keys.
+    /// Returns the bytes of the filter for a table with these keys.
     pub(super) fn build(keys: &[KeyHash]) -> Vec<u8> {
         let lines = (keys.len() * BITS_PER_KEY).div_ceil(LINE_BITS as usize).max(1);
-        let mut bits = vec![0; lines * LINE_BYTES];
+        let mut bytes = vec![0; lines * LINE_BYTES];
+
         for key in keys {
-            let line = &mut bits[key.line(lines) * LINE_BYTES..][..LINE_BYTES];
-            key.bits().for_each(|bit| line[bit / 8] |= 1 << (bit % 8));
+            let line = &mut bytes[key.line(lines)];
+            for bit in key.bits() {
+                line[bit / 8] |= 1 << (bit % 8);
+            }
         }
-        bits
+        bytes
     }
 
-    /// Wraps the bytes that [`build`](Self::build) returned. `None` if they are not whole lines.
-    pub(super) fn of(bits: Bytes) -> Option<Self> {
-        (!bits.is_empty() && bits.len().is_multiple_of(LINE_BYTES)).then_some(Self(bits))
+    /// Wraps the bytes that [`build`](Self::build) returned. Returns `None` if they are not whole lines.
+    pub(super) fn of(bytes: Bytes) -> Option<Self> {
+        if bytes.is_empty() || !bytes.len().is_multiple_of(LINE_BYTES) {
+            return None;
+        }
+        Some(Self(bytes))
     }
 
-    /// Returns false if the table does not have the key.
+    /// Returns false only if the table does not have the key.
     pub(super) fn may_have(&self, key: KeyHash) -> bool {
-        let line = &self.0[key.line(self.0.len() / LINE_BYTES) * LINE_BYTES..][..LINE_BYTES];
+        let lines = self.0.len() / LINE_BYTES;
+        let line = &self.0[key.line(lines)];
         key.bits().all(|bit| line[bit / 8] & (1 << (bit % 8)) != 0)
     }
 }

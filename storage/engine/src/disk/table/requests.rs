@@ -1,53 +1,62 @@
-//! Asks the disk for blocks of tables that will be read soon. See `contents/prefetch.rs`.
+//! Asks the disk for blocks of tables that will be read soon.
+//!
+//! A loop that reads many keys would wait for the disk once for each. So `contents/prefetch.rs` first uses the methods
+//! here to find the blocks of all those keys, and passes them to [`request_blocks`], which has the kernel load them
+//! into its page cache in parallel. All this is only advice. Errors are ignored, because the real read reports them.
 
 use std::ops::Range;
 
+use super::block::Block;
 use super::{BlockHandle, KeyHash, Table};
 use crate::disk::row::IoMode;
 
-/// Blocks with at most this much between them are read together. The gap costs less than another read, both in CPU time and on a
-/// network volume, which typically allows one read for every 40 KiB of its throughput.
+/// Blocks with at most this much between them are read together. The extra bytes cost less than another read, both in
+/// CPU time and on a network volume, which typically allows one read for every 40 KiB of its throughput.
 const GAP_BYTES_MAX: u64 = 32 << 10;
-/// The kernel cuts longer advice down to its read-ahead limit, which is 128 KiB by default.
+/// The kernel cuts a longer request down to its read-ahead limit, which is 128 KiB by default.
 const JOINED_BYTES_MAX: u64 = 128 << 10;
 
 /// A block, and the table that has it.
 pub(in crate::disk) type TableBlock<'a> = (&'a Table, BlockHandle);
 
-/// Asks the disk for those of the blocks that are not cached, and does not wait for them. Returns the last one that it asked for.
+/// Asks the disk for those of the blocks that are not cached, and does not wait for them. Returns the last block that
+/// it has asked for, so that the caller can wait for it.
 pub(in crate::disk) fn request_blocks(mut blocks: Vec<TableBlock<'_>>) -> Option<TableBlock<'_>> {
-    blocks.sort_unstable_by_key(|(table, block)| (table.info.id, block.offset));
-    blocks.dedup_by_key(|(table, block)| (table.info.id, block.offset));
+    blocks.sort_unstable_by_key(|(table, block)| table.block_id(*block));
+    blocks.dedup_by_key(|(table, block)| table.block_id(*block));
     blocks.retain(|(table, block)| !table.is_cached(*block));
 
-    for of_table in blocks.chunk_by(|(one, _), (other, _)| one.info.id == other.info.id) {
-        let Some(content) = &of_table[0].0.content else { continue };
+    for blocks_of_table in blocks.chunk_by(|(one, _), (other, _)| one.info.id == other.info.id) {
+        let (table, _) = blocks_of_table[0];
+        let Some(content) = &table.content else { continue };
 
-        for read in joined(of_table.iter().map(|(_, block)| *block)) {
+        for read in joined(blocks_of_table.iter().map(|(_, block)| *block)) {
             content.file.begin_read(read.start, read.end - read.start);
         }
     }
     blocks.last().copied()
 }
 
-/// Returns the parts of a file to read for these blocks, which must be sorted.
+/// Returns the byte ranges to read for these blocks, which must be sorted. Blocks that are near each other share a
+/// range.
 fn joined(blocks: impl Iterator<Item = BlockHandle>) -> Vec<Range<u64>> {
     let mut reads: Vec<Range<u64>> = Vec::new();
 
     for block in blocks {
-        let end = block.offset + u64::from(block.len);
-        match reads.last_mut() {
-            Some(read) if block.offset <= read.end + GAP_BYTES_MAX && end - read.start <= JOINED_BYTES_MAX => {
-                read.end = end;
-            }
-            _ => reads.push(block.offset..end),
+        if let Some(read) = reads.last_mut()
+            && block.offset <= read.end + GAP_BYTES_MAX
+            && block.end() - read.start <= JOINED_BYTES_MAX
+        {
+            read.end = block.end();
+        } else {
+            reads.push(block.offset..block.end());
         }
     }
     reads
 }
 
 impl Table {
-    /// False if the table is known not to have the key. Reads nothing.
+    /// False if the table's key range or its Bloom filter rules out the key. Reads nothing.
     pub(in crate::disk) fn may_have(&self, key: &[u8], hash: KeyHash) -> bool {
         let filter = self.content.as_ref().and_then(|content| content.filter.as_ref());
         self.spans(key) && filter.is_none_or(|filter| filter.may_have(hash))
@@ -55,15 +64,17 @@ impl Table {
 
     /// Returns the part of the index that leads to the key, unless the block cache has it.
     pub(in crate::disk) fn missing_index_part(&self, key: &[u8]) -> Option<BlockHandle> {
-        let top = &self.content.as_ref().filter(|_| self.spans(key))?.top;
+        let top = self.top_if_spanning(key)?;
         let part = top.place(top.upper_bound(key));
-        (!self.shared.parts.contains_key(&(self.info.id, part.offset))).then_some(part)
+
+        let is_cached = self.shared.index_parts.contains_key(&self.block_id(part));
+        if is_cached { None } else { Some(part) }
     }
 
-    /// Returns the block in which the key would be. Waits for the index.
+    /// Returns the block in which the key would be. Waits for the disk to read the index.
     pub(in crate::disk) fn block_of(&self, key: &[u8]) -> Option<BlockHandle> {
-        let top = &self.content.as_ref().filter(|_| self.spans(key))?.top;
-        let part = self.part(top, top.upper_bound(key), IoMode::Blocking).ok()?;
+        let top = self.top_if_spanning(key)?;
+        let part = self.index_part(top, top.upper_bound(key), IoMode::Blocking).ok()?;
         Some(part.place(part.upper_bound(key)))
     }
 
@@ -74,6 +85,13 @@ impl Table {
         }
     }
 
+    /// Returns the top of the index, if it is intact and the key is within the table's range.
+    fn top_if_spanning(&self, key: &[u8]) -> Option<&Block> {
+        let content = self.content.as_ref()?;
+        if self.spans(key) { Some(&content.top) } else { None }
+    }
+
+    /// True if the page cache has the block.
     fn is_cached(&self, block: BlockHandle) -> bool {
         self.content.as_ref().is_some_and(|content| content.file.is_in_memory(block.offset, block.len as usize))
     }

@@ -1,81 +1,120 @@
-//! Iteration over the rows of a table in key order, with read-ahead.
+//! Iterates over the rows of a table in key order, for scans, merges and the scrub.
+//!
+//! The iterator keeps its position in three nested lists: the top of the table's index, the part of the index to which
+//! the current entry leads, and the block of rows to which the current entry of that part leads. It reads several
+//! blocks from the file at once ([`ReadAhead`]).
 
 use bytes::Bytes;
 
 use super::block::{Block, BlockHandle};
-use super::{Table, TableContent};
+use super::{KeyBounds, Table, TableContent};
 use crate::disk::row::{IoMode, ReadError, Row};
 
 /// Iterates over the rows of a table. Waits for the disk. After an error it continues with the next block.
-pub(in crate::disk) struct Rows<'a> {
+pub(in crate::disk) struct TableRows<'a> {
     table: &'a Table,
     from: &'a [u8],
     to: Option<&'a [u8]>,
-    ahead: ReadAhead<'a>,
+    read_ahead: ReadAhead<'a>,
+    /// The next entry of the top of the index.
     next_part: usize,
-    /// The current part of the index, and the position of the next block in it.
-    part: Option<(Block, usize)>,
-    /// The current block, and the position of the next row in it.
-    block: Option<(Block, usize)>,
+    /// The current part of the index.
+    part: Option<BlockCursor>,
+    /// The current block of rows.
+    block: Option<BlockCursor>,
 }
 
-impl Table {
-    /// Returns the rows with `from <= key < to`. The file is read in steps of about `ahead` bytes.
-    pub(in crate::disk) fn rows<'a>(&'a self, from: &'a [u8], to: Option<&'a [u8]>, ahead: usize) -> Rows<'a> {
-        let next_part = self.content.as_ref().map_or(0, |content| content.top.upper_bound(from));
-        let ahead = ReadAhead { table: self, bytes: ahead, start: 0, read: Bytes::new() };
-        Rows { table: self, from, to, ahead, next_part, part: None, block: None }
+/// A block, and the number of the next row to take from it.
+struct BlockCursor {
+    block: Block,
+    next: usize,
+}
+
+impl BlockCursor {
+    fn has_next(&self) -> bool {
+        self.next < self.block.rows()
     }
 }
 
-impl Rows<'_> {
-    /// Returns the next block, and the position of its first row in the range.
-    fn next_block(&mut self) -> Option<Result<(Block, usize), ReadError>> {
-        let table = self.table;
-        let Some(TableContent { top, .. }) = &table.content else {
-            let is_first = std::mem::replace(&mut self.next_part, 1) == 0;
-            return is_first.then(|| Err(table.damaged(&table.info.first, &table.info.last)));
+impl Table {
+    /// Returns the rows with `from <= key < to`. The file is read in pieces of about `read_bytes`.
+    pub(in crate::disk) fn rows<'a>(
+        &'a self,
+        from: &'a [u8],
+        to: Option<&'a [u8]>,
+        read_bytes: usize,
+    ) -> TableRows<'a> {
+        let next_part = match &self.content {
+            Some(content) => content.top.upper_bound(from),
+            None => 0,
         };
+
+        let read_ahead = ReadAhead { table: self, read_bytes, buffer_offset: 0, buffer: Bytes::new() };
+        TableRows { table: self, from, to, read_ahead, next_part, part: None, block: None }
+    }
+}
+
+impl TableRows<'_> {
+    /// Reads the next block of rows, and positions a cursor at its first row in the range. Returns `None` at the end of
+    /// the table.
+    fn next_block(&mut self) -> Result<Option<BlockCursor>, ReadError> {
+        let table = self.table;
+
+        // A table without an intact index counts as one unreadable part, so that it gives exactly one error.
+        let Some(TableContent { top, .. }) = &table.content else {
+            if self.next_part > 0 {
+                return Ok(None);
+            }
+            self.next_part = 1;
+            return Err(table.report_all_damaged());
+        };
+
         loop {
-            if let Some((part, next)) = &mut self.part
-                && *next < part.rows()
+            if let Some(part) = &mut self.part
+                && part.has_next()
             {
-                let at = *next;
-                *next += 1;
-                let (part_at, part) = (self.next_part - 1, part.clone());
-                let block = self.ahead.block(&part, at, || table.key_bounds(top, part_at, &part, at));
-                let first = |block: &Block| block.lower_bound(self.from);
-                return Some(block.map(|block| (first(&block), block)).map(|(row, block)| (block, row)));
+                let part_number = self.next_part - 1;
+                let block_number = part.next;
+                part.next += 1;
+
+                let bounds = || table.block_bounds(top, part_number, &part.block, block_number);
+                let block = self.read_ahead.block(&part.block, block_number, bounds)?;
+                return Ok(Some(BlockCursor { next: block.lower_bound(self.from), block }));
             }
+
             if self.next_part == top.rows() {
-                return None;
+                return Ok(None);
             }
+
+            // The position advances before the read, so that an unreadable part is skipped after its error.
+            let part_number = self.next_part;
             self.next_part += 1;
-            match table.part(top, self.next_part - 1, IoMode::Blocking) {
-                Ok(part) => self.part = Some((part.clone(), part.upper_bound(self.from))),
-                Err(error) => return Some(Err(error)),
-            }
+            let part = table.index_part(top, part_number, IoMode::Blocking)?;
+            self.part = Some(BlockCursor { next: part.upper_bound(self.from), block: part });
         }
     }
 }
 
-impl Iterator for Rows<'_> {
+impl Iterator for TableRows<'_> {
     type Item = Result<Row, ReadError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            if let Some((block, next)) = &mut self.block
-                && *next < block.rows()
+            if let Some(cursor) = &mut self.block
+                && cursor.has_next()
             {
-                let at = *next;
-                if self.to.is_some_and(|to| block.key(at) >= to) {
+                let row = cursor.next;
+                if self.to.is_some_and(|to| cursor.block.key(row) >= to) {
                     return None;
                 }
-                *next += 1;
-                return Some(Ok(block.row(at)));
+
+                cursor.next += 1;
+                return Some(Ok(cursor.block.row(row)));
             }
-            match self.next_block()? {
-                Ok(block) => self.block = Some(block),
+
+            match self.next_block() {
+                Ok(Some(cursor)) => self.block = Some(cursor),
+                Ok(None) => return None,
                 Err(error) => {
                     self.block = None;
                     return Some(Err(error));
@@ -85,52 +124,71 @@ impl Iterator for Rows<'_> {
     }
 }
 
-/// Reads the file in steps that are larger than a block.
+/// Reads several consecutive blocks with one system call, and hands them out one at a time.
 struct ReadAhead<'a> {
     table: &'a Table,
-    bytes: usize,
-    /// Offset of `read` in the file.
-    start: u64,
-    read: Bytes,
+    /// How much to read at once.
+    read_bytes: usize,
+    /// The offset of `buffer` in the file.
+    buffer_offset: u64,
+    buffer: Bytes,
 }
 
 impl ReadAhead<'_> {
-    /// Returns the block to which row `at` of a part of the index leads.
+    /// Returns the block to which an entry of a part of the index leads. If the block is damaged, `bounds` is called to
+    /// find out which keys to report.
     fn block(
         &mut self,
         part: &Block,
-        at: usize,
-        keys: impl FnOnce() -> (Vec<u8>, Vec<u8>),
+        block_number: usize,
+        bounds: impl FnOnce() -> KeyBounds,
     ) -> Result<Block, ReadError> {
-        let place = part.place(at);
-        if let Some(stored) = self.buffered(place).or_else(|| self.fetch(place, whole_blocks(part, at, self.bytes)))
+        let place = part.place(block_number);
+
+        let mut stored = self.buffered(place);
+        if stored.is_none() {
+            let len = whole_blocks(part, block_number, self.read_bytes);
+            stored = self.refill(place, len);
+        }
+
+        if let Some(stored) = stored
             && let Some(block) = Block::open(&stored, self.table.info.id, place)
         {
             return Ok(block);
         }
-        // The block is read again on its own, because the error may concern only the bytes after it.
-        self.table.block(place, IoMode::Blocking, keys)
+
+        // The block is read again on its own, because a failure of the larger read may concern only the bytes after it.
+        // This read also reports any damage.
+        self.table.read_block(place, IoMode::Blocking, bounds)
     }
 
+    /// Returns the stored bytes of a block, if the buffer has all of them.
     fn buffered(&self, place: BlockHandle) -> Option<Bytes> {
-        let from = usize::try_from(place.offset.checked_sub(self.start)?).ok()?;
-        let to = from + place.len as usize;
-        (to <= self.read.len()).then(|| self.read.slice(from..to))
+        let start = usize::try_from(place.offset.checked_sub(self.buffer_offset)?).ok()?;
+        let end = start + place.len as usize;
+        if end <= self.buffer.len() { Some(self.buffer.slice(start..end)) } else { None }
     }
 
-    fn fetch(&mut self, place: BlockHandle, len: usize) -> Option<Bytes> {
-        let left = usize::try_from(self.table.info.bytes.checked_sub(place.offset)?).unwrap_or(usize::MAX);
-        self.read = self.table.content.as_ref()?.file.read(place.offset, len.min(left), IoMode::Blocking).ok()?;
-        self.start = place.offset;
+    /// Fills the buffer with `len` bytes, beginning with this block. Returns the stored bytes of the block, or `None`
+    /// if the read fails.
+    fn refill(&mut self, place: BlockHandle, len: usize) -> Option<Bytes> {
+        let bytes_to_end = self.table.info.bytes.checked_sub(place.offset)?;
+        let len = len.min(usize::try_from(bytes_to_end).unwrap_or(usize::MAX));
+
+        let file = &self.table.content.as_ref()?.file;
+        self.buffer = file.read(place.offset, len, IoMode::Blocking).ok()?;
+        self.buffer_offset = place.offset;
+
         self.buffered(place)
     }
 }
 
-/// Returns the length of the blocks from row `at` of the index on that fit into `bytes_max`, and at least that of the first
-/// one. A block that is read only in part would be read again.
-fn whole_blocks(part: &Block, at: usize, bytes_max: usize) -> usize {
-    let mut bytes = part.place(at).len as usize;
-    for next in at + 1..part.rows() {
+/// Returns how much to read from the block `first` of a part of the index on: as many whole blocks as fit into
+/// `bytes_max`, and at least one. A block that is read only in part would have to be read again.
+fn whole_blocks(part: &Block, first: usize, bytes_max: usize) -> usize {
+    let mut bytes = part.place(first).len as usize;
+
+    for next in first + 1..part.rows() {
         let with_next = bytes + part.place(next).len as usize;
         if with_next > bytes_max {
             break;

@@ -1,40 +1,58 @@
-//! Reads of a value table. Each block has one row, and its key in the index is the key of that row with a zero appended.
-//! So the index tells which values the table has.
+//! Reads from a *value table*: a table that holds the large values of objects, apart from the levels, so that merges
+//! need not copy them.
+//!
+//! Each block has exactly one row. The block's key in the index is the key of that row with a zero byte appended, so
+//! the index alone tells which values the table has.
+//!
+//! A reader usually knows the position of the block from the reference in the object's row. If the value has since been
+//! rewritten into another table, the reader looks it up by its key instead.
 
 use bytes::Bytes;
 
-use super::Table;
 use super::block::{self, Block, BlockHandle};
 use super::shared_values::SHARED_BYTES;
+use super::{KeyBounds, Table};
 use crate::disk::row::{IoMode, ReadError};
 
+/// The key of a value, and the block that holds it.
+type ValueEntry = (Bytes, BlockHandle);
+
 impl Table {
-    /// Returns the value in a block.
+    /// Returns the value in a block, which must belong to this key. Concurrent readers share a very large value.
     pub(in crate::disk) fn value_at(&self, key: &[u8], place: BlockHandle, mode: IoMode) -> Result<Bytes, ReadError> {
-        let read = || self.read_value(key, place, mode);
         if place.len as usize <= SHARED_BYTES {
-            return read();
+            return self.read_value(key, place, mode);
         }
-        self.shared.values.get_or_read((self.info.id, place.offset), mode, read)
+        self.shared.values.get_or_read(self.block_id(place), mode, || self.read_value(key, place, mode))
     }
 
     fn read_value(&self, key: &[u8], place: BlockHandle, mode: IoMode) -> Result<Bytes, ReadError> {
-        self.top()?;
-        let block = self.block(place, mode, || (key.to_vec(), key.to_vec()))?;
-        let value = (block.rows() == 1 && block.key(0) == key).then(|| block.value(0)).flatten();
-        value.ok_or_else(|| self.damaged(key, key))
+        // The place may come from a reference instead of the index, so the table is not yet known to be readable.
+        self.intact_content()?;
+
+        let bounds = || KeyBounds { first: key.to_vec(), last: key.to_vec() };
+        let block = self.read_block(place, mode, bounds)?;
+
+        if block.rows() == 1
+            && block.key(0) == key
+            && let Some(value) = block.value(0)
+        {
+            return Ok(value);
+        }
+        Err(self.report_damage(key, key))
     }
 
     /// Returns the value of a key, if the table has it.
     pub(in crate::disk) fn value_of(&self, key: &[u8], mode: IoMode) -> Result<Option<Bytes>, ReadError> {
-        self.place_of(key, mode)?.map(|place| self.value_at(key, place, mode)).transpose()
+        let Some(place) = self.place_of(key, mode)? else { return Ok(None) };
+        self.value_at(key, place, mode).map(Some)
     }
 
     /// The uncompressed length of the block with a value. Only its header is read, so the checksum is not verified.
     pub(in crate::disk) fn size_at(&self, place: BlockHandle, mode: IoMode) -> Option<usize> {
         let file = &self.content.as_ref()?.file;
 
-        // The value is usually read next, and one request to the disk can fetch both.
+        // The value is usually read next, and one request to the disk can fetch both the header and the value.
         if mode == IoMode::Blocking && place.len as usize <= SHARED_BYTES {
             file.begin_read(place.offset, place.len.into());
         }
@@ -48,25 +66,35 @@ impl Table {
         if !self.spans(key) {
             return Ok(None);
         }
+
         let top = self.top()?;
-        let part = self.part(top, top.upper_bound(key), mode)?;
-        let (found, place) = entry(&part, part.upper_bound(key));
-        Ok((found == key).then_some(place))
+        let part = self.index_part(top, top.upper_bound(key), mode)?;
+
+        let (found_key, place) = entry(&part, part.upper_bound(key));
+        if found_key == key { Ok(Some(place)) } else { Ok(None) }
     }
 
-    /// Returns the keys in order, each with the place of its value. Waits for the disk. After an error it continues with
-    /// the next part of the index.
-    pub(in crate::disk) fn entries(&self) -> impl Iterator<Item = Result<(Bytes, BlockHandle), ReadError>> {
-        let parts = 0..self.top().map_or(1, Block::rows);
-        parts.flat_map(|at| match self.top().and_then(|top| self.part(top, at, IoMode::Blocking)) {
-            Ok(part) => (0..part.rows()).map(|at| Ok(entry(&part, at))).collect(),
+    /// Returns the keys in order, each with the place of its value. Waits for the disk. After an error it continues
+    /// with the next part of the index.
+    pub(in crate::disk) fn entries(&self) -> impl Iterator<Item = Result<ValueEntry, ReadError>> {
+        // A table without an intact index counts as one unreadable part, so that it gives exactly one error.
+        let part_count = self.top().map_or(1, Block::rows);
+        (0..part_count).flat_map(|part_number| self.entries_of_part(part_number))
+    }
+
+    fn entries_of_part(&self, part_number: usize) -> Vec<Result<ValueEntry, ReadError>> {
+        let part = self.top().and_then(|top| self.index_part(top, part_number, IoMode::Blocking));
+        match part {
+            Ok(part) => (0..part.rows()).map(|row| Ok(entry(&part, row))).collect(),
             Err(error) => vec![Err(error)],
-        })
+        }
     }
 }
 
-pub(super) fn entry(part: &Block, at: usize) -> (Bytes, BlockHandle) {
-    let mut key = part.key_bytes(at);
+/// Decodes a row of a value table's index.
+pub(super) fn entry(part: &Block, row: usize) -> ValueEntry {
+    // The index has the key with a zero byte appended.
+    let mut key = part.key_bytes(row);
     key.truncate(key.len().saturating_sub(1));
-    (key, part.place(at))
+    (key, part.place(row))
 }

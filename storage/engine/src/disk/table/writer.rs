@@ -1,4 +1,8 @@
-//! Writes a table from rows in key order.
+//! Writes a table from rows in key order, for a flush or a compaction.
+//!
+//! The rows are collected into blocks. Each finished block gets an entry in the current *part* of the index, which is
+//! a block too, and is written between the blocks of rows when it is full. Each finished part in turn gets an entry in
+//! the *top* of the index. The file ends with the Bloom filter, the top of the index and the footer.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -8,34 +12,30 @@ use bytes::Bytes;
 
 use super::block::{BlockBuilder, BlockHandle, Codec, seal};
 use super::filter::{Filter, KeyHash};
-use super::{Footer, TableInfo, TableKind, path};
-use crate::disk::row::Row;
+use super::{BLOCK_BYTES, Footer, TableInfo, TableKind, path};
+use crate::disk::row::{Row, key_after};
 
-/// Size at which a block of rows or a part of the index is full.
-const BLOCK_BYTES: usize = 4 << 10;
-/// Number of bytes that are passed to the kernel at once.
+/// The number of bytes that are passed to the kernel at once.
 const WRITE_BYTES: usize = 256 << 10;
-/// Number of bytes that are synced at once. A sync of a whole table would delay the syncs of the commit log.
+/// The number of bytes that are synced at once. A sync of a whole table would delay the syncs of the commit log.
 const SYNC_BYTES: u64 = 2 << 20;
+/// After this many consecutive blocks that have not shrunk by an eighth, only one block in this many is compressed.
+const COMPRESSION_ATTEMPTS: usize = 16;
 
-/// After this many blocks in a row that have not shrunk by an eighth, only one in this many is compressed.
-const ATTEMPTS: usize = 16;
-
-/// How a table gets to the disk while it is written.
+/// How a table gets to the disk while it is written, in pieces of [`SYNC_BYTES`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::disk) enum WriteBack {
-    /// The writer waits for each part. The commit log then never waits behind more than one.
+    /// The writer waits for the sync of each piece. The commit log then never waits behind more than one piece.
     Gently,
-    /// The disk takes each part while the next ones are encoded.
+    /// The disk writes each piece while the next ones are encoded.
     AtFullSpeed,
 }
 
 /// The part of the index that is being filled.
 #[derive(Debug, Default)]
-struct Index {
+struct IndexPart {
     builder: BlockBuilder,
-    /// The last key in the part.
-    last: Vec<u8>,
+    last_key: Vec<u8>,
 }
 
 /// A table that is being written. If it is not finished, the caller removes its file.
@@ -45,17 +45,22 @@ pub(in crate::disk) struct TableWriter {
     kind: TableKind,
     codec: Codec,
     /// The number of blocks since the last one that has shrunk.
-    incompressible: usize,
+    incompressible_blocks: usize,
     pub(in crate::disk) write_back: WriteBack,
+
     file: File,
-    /// Data that is not written yet.
+    /// The encoded blocks that follow the first `written_bytes` of the file.
     buffer: Vec<u8>,
-    written: u64,
-    synced: u64,
+    written_bytes: u64,
+    synced_bytes: u64,
+
+    /// The block of rows that is being filled.
     block: BlockBuilder,
-    part: Index,
+    part: IndexPart,
     top: BlockBuilder,
-    last: Bytes,
+    /// The key of the previous row.
+    last_key: Bytes,
+    /// The hashes of all keys, if the table gets a Bloom filter.
     hashes: Vec<KeyHash>,
 }
 
@@ -69,46 +74,52 @@ impl TableWriter {
             info: TableInfo { id, ..TableInfo::default() },
             kind,
             codec,
-            incompressible: 0,
+            incompressible_blocks: 0,
             write_back: WriteBack::Gently,
             file: File::create_new(path(dir, id))?,
             buffer: Vec::with_capacity(WRITE_BYTES + BLOCK_BYTES),
-            written: 0,
-            synced: 0,
+            written_bytes: 0,
+            synced_bytes: 0,
             block: BlockBuilder::default(),
-            part: Index::default(),
+            part: IndexPart::default(),
             top: BlockBuilder::default(),
-            last: Bytes::new(),
+            last_key: Bytes::new(),
             hashes: Vec::new(),
         })
     }
 
-    /// Adds the next row. Its key must be greater than that of the previous row.
+    /// Adds the next row. Its key must be greater than the key of the previous row.
     ///
     /// # Errors
     /// The disk returned an error. The caller must remove the file.
     pub(in crate::disk) fn add(&mut self, row: &Row) -> io::Result<()> {
-        let row_bytes = row.key.len() + row.value.as_ref().map_or(0, Bytes::len);
-        if !self.block.is_empty() && self.block.len() + row_bytes > BLOCK_BYTES {
-            self.end_block(separator(&self.last, &row.key))?;
+        let fits = self.block.len() + row.payload_bytes() <= BLOCK_BYTES;
+        if !fits && !self.block.is_empty() {
+            self.end_block(separator(&self.last_key, &row.key))?;
         }
-        if self.info.rows == 0 {
-            self.info.first = row.key.to_vec();
-        }
+
         self.block.add_row(row);
         if self.kind.has_filter() {
             self.hashes.push(KeyHash::of(&row.key));
         }
+
+        if self.info.rows == 0 {
+            self.info.first = row.key.to_vec();
+        }
         self.info.rows += 1;
-        self.info.removals += u64::from(row.value.is_none());
-        self.last = row.key.clone();
+        if row.value.is_none() {
+            self.info.removals += 1;
+        }
+
+        self.last_key = row.key.clone();
         Ok(())
     }
 
-    /// Like [`add`](Self::add), for a value table. Returns the block of the row.
-    pub(in crate::disk) fn add_alone(&mut self, row: &Row) -> io::Result<BlockHandle> {
+    /// Like [`add`](Self::add), for a value table, in which each large value has a block of its own. Returns that
+    /// block.
+    pub(in crate::disk) fn add_in_own_block(&mut self, row: &Row) -> io::Result<BlockHandle> {
         self.add(row)?;
-        self.end_last_block()
+        self.end_block_after_last_key()
     }
 
     pub(in crate::disk) fn id(&self) -> u64 {
@@ -121,7 +132,7 @@ impl TableWriter {
 
     /// Returns the length of the file so far, including the unfinished block.
     pub(in crate::disk) fn bytes(&self) -> u64 {
-        self.written + (self.buffer.len() + self.block.len()) as u64
+        self.written_bytes + (self.buffer.len() + self.block.len()) as u64
     }
 
     /// Writes the remaining data and syncs the file. Its name is durable only after a sync of the directory.
@@ -129,71 +140,96 @@ impl TableWriter {
     /// # Errors
     /// The disk returned an error. The caller must remove the file.
     pub(in crate::disk) fn finish(mut self) -> io::Result<TableInfo> {
+        // In a value table, each row has already ended its block.
         if self.kind != TableKind::Values {
-            self.end_last_block()?;
+            self.end_block_after_last_key()?;
         }
-        self.end_part();
-        let (table, start) = (self.info.id, self.written);
-        let filter = if self.kind.has_filter() { Filter::build(&self.hashes) } else { Vec::new() };
-        let filter = seal(&filter, Codec::Plain, table, start, &mut self.buffer);
-        let top = self.top.finish(Codec::Plain, table, start, &mut self.buffer);
-        self.buffer.extend_from_slice(&Footer { filter, top }.encode(table));
-        self.write()?;
+        self.end_index_part();
+
+        let id = self.info.id;
+        let filter_bits = if self.kind.has_filter() { Filter::build(&self.hashes) } else { Vec::new() };
+        let filter = seal(&filter_bits, Codec::Plain, id, self.written_bytes, &mut self.buffer);
+        let top = self.top.finish(Codec::Plain, id, self.written_bytes, &mut self.buffer);
+        self.buffer.extend_from_slice(&Footer { filter, top }.encode(id));
+
+        self.write_buffer()?;
         self.file.sync_all()?;
-        self.info.last = self.last.to_vec();
-        self.info.bytes = self.written;
+
+        self.info.last = self.last_key.to_vec();
+        self.info.bytes = self.written_bytes;
         Ok(self.info)
     }
 
-    /// Ends the current block right behind its last key.
-    fn end_last_block(&mut self) -> io::Result<BlockHandle> {
-        self.end_block(&[&self.last[..], &[0]].concat())
+    /// Ends the current block when the next key is not known.
+    fn end_block_after_last_key(&mut self) -> io::Result<BlockHandle> {
+        self.end_block(&key_after(&self.last_key))
     }
 
-    /// Ends the current block. `until` is greater than every key of the block, and not greater than the next key.
-    fn end_block(&mut self, until: &[u8]) -> io::Result<BlockHandle> {
-        let is_attempted = self.incompressible < ATTEMPTS || self.incompressible.is_multiple_of(ATTEMPTS);
-        let (codec, plain_bytes) = (if is_attempted { self.codec } else { Codec::Plain }, self.block.len());
-        let place = self.block.finish(codec, self.info.id, self.written, &mut self.buffer);
-        self.incompressible = if place.len as usize <= plain_bytes / 8 * 7 { 0 } else { self.incompressible + 1 };
-        self.part.builder.add(until, Some(&place.encode()));
-        self.part.last = until.to_vec();
+    /// Ends the current block, and enters it into the index. `index_key` must be greater than every key of the block,
+    /// and not greater than the next key.
+    fn end_block(&mut self, index_key: &[u8]) -> io::Result<BlockHandle> {
+        let place = self.encode_block();
+
+        self.part.builder.add(index_key, Some(&place.encode()));
+        self.part.last_key = index_key.to_vec();
         if self.part.builder.len() >= BLOCK_BYTES {
-            self.end_part();
+            self.end_index_part();
         }
+
         if self.buffer.len() >= WRITE_BYTES {
-            self.write()?;
+            self.write_buffer()?;
         }
         Ok(place)
     }
 
-    fn end_part(&mut self) {
+    /// Appends the current block to the buffer. While the data does not compress, most blocks are not even tried.
+    fn encode_block(&mut self) -> BlockHandle {
+        let tries_codec = self.incompressible_blocks < COMPRESSION_ATTEMPTS
+            || self.incompressible_blocks.is_multiple_of(COMPRESSION_ATTEMPTS);
+        let codec = if tries_codec { self.codec } else { Codec::Plain };
+
+        let plain_bytes = self.block.len();
+        let place = self.block.finish(codec, self.info.id, self.written_bytes, &mut self.buffer);
+
+        let has_shrunk = place.len as usize <= plain_bytes / 8 * 7;
+        if has_shrunk {
+            self.incompressible_blocks = 0;
+        } else {
+            self.incompressible_blocks += 1;
+        }
+        place
+    }
+
+    /// Appends the current part of the index to the buffer, and enters it into the top of the index.
+    fn end_index_part(&mut self) {
         if self.part.builder.is_empty() {
             return;
         }
-        let place: BlockHandle = self.part.builder.finish(Codec::Plain, self.info.id, self.written, &mut self.buffer);
-        self.top.add(&self.part.last, Some(&place.encode()));
+
+        let place = self.part.builder.finish(Codec::Plain, self.info.id, self.written_bytes, &mut self.buffer);
+        self.top.add(&self.part.last_key, Some(&place.encode()));
     }
 
-    fn write(&mut self) -> io::Result<()> {
+    fn write_buffer(&mut self) -> io::Result<()> {
         self.file.write_all(&self.buffer)?;
-        self.written += self.buffer.len() as u64;
+        self.written_bytes += self.buffer.len() as u64;
         self.buffer.clear();
-        if self.written - self.synced >= SYNC_BYTES {
+
+        if self.written_bytes - self.synced_bytes >= SYNC_BYTES {
             match self.write_back {
                 WriteBack::Gently => self.file.sync_data()?,
-                WriteBack::AtFullSpeed => rondo_platform::begin_write_back(&self.file, self.synced),
+                WriteBack::AtFullSpeed => rondo_platform::begin_write_back(&self.file, self.synced_bytes),
             }
-            self.synced = self.written;
+            self.synced_bytes = self.written_bytes;
         }
         Ok(())
     }
 }
 
-/// Returns the shortest key that is greater than `last` and not greater than `next`.
+/// Returns the shortest key that is greater than `last` and not greater than `next`. Short keys keep the index small.
 fn separator<'a>(last: &[u8], next: &'a [u8]) -> &'a [u8] {
-    let common = last.iter().zip(next).take_while(|(last, next)| last == next).count();
-    &next[..next.len().min(common + 1)]
+    let common_len = last.iter().zip(next).take_while(|(last, next)| last == next).count();
+    &next[..next.len().min(common_len + 1)]
 }
 
 #[cfg(test)]
