@@ -1,7 +1,15 @@
-//! Access tokens: who may do what. They are entries of the catalogue, which has only hashes, from which no token can be made.
+//! Access tokens: what each one allows, and the table in which a request's token is looked up.
 //!
-//! The entries have numbers for names, and a new token takes the place of a revoked one.
+//! Each token is an entry of the catalogue, with its name, its [`Grant`] and the hash of its text. The text itself is
+//! not stored, and cannot be recovered from the hash. A node also accepts the admin tokens from its own files.
+//!
+//! The membership task rebuilds the table, [`AccessTokens`], whenever the catalogue changes. The HTTP server looks up
+//! each request's token there, and gets a [`Sender`], which also counts what that token's requests use on this node.
+//!
+//! `change.rs` creates and revokes tokens, `revocations.rs` keeps revoked ones from coming back, and `expiry.rs` warns
+//! of tokens that expire soon.
 
+mod change;
 mod expiry;
 pub(crate) mod revocations;
 
@@ -13,21 +21,27 @@ use arc_swap::ArcSwap;
 use rondo_api::backup::SavedToken;
 use rondo_config::AccessToken;
 use rondo_coordinator::{Conversion, Now, TrafficLimits};
-use rondo_gossip::catalogue::{Entries, Writes};
+use rondo_gossip::catalogue::Entries;
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 
+pub(crate) use change::TokenChange;
+
 use crate::base::rate_limit::RateLimits;
 use crate::base::recent_size::RecentSize;
-use crate::catalogue::error::BucketError;
 
-/// The entry of a token has this before its number. No bucket has such a name.
-const ENTRY: &str = "token:";
-/// The entry with the beginnings of the hashes of declared tokens that were revoked, newest first, and how many it keeps.
+/// The name of a token's entry is this prefix and a number. No bucket can have such a name.
+const ENTRY_PREFIX: &str = "token:";
+/// The name of the entry that lists the short hashes of [declared](TokenEntry::is_declared) tokens that were revoked,
+/// newest first.
 const REVOKED: &str = "tokens:revoked";
+/// The number of hashes that the list of revoked tokens keeps.
 const REVOKED_MAX: usize = 128;
+/// The length of a *short hash*: the first hex digits of a token's hash, by which lists refer to the token.
+const SHORT_HASH_DIGITS: usize = 16;
 /// Maximum number of tokens.
 pub(crate) const TOKENS_MAX: usize = 1_024;
+/// The shortest interval between two audit entries for one sender's reading of a backup.
 const PAGES_NOTED_EVERY_US: u64 = 60_000_000;
 
 /// What a token can allow.
@@ -59,7 +73,7 @@ impl Scope {
 /// What an access token allows, and until when.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// What the token allows, without retry.
+    /// What the token allows. Each scope appears once.
     pub scopes: Vec<Scope>,
     /// Names of buckets. A name that ends with `*` stands for all buckets that begin with the text before it.
     pub buckets: Vec<String>,
@@ -78,7 +92,14 @@ pub struct Grant {
 impl Grant {
     /// Whether the token allows this for a bucket, or with `None` for all buckets.
     pub fn allows(&self, scope: Scope, bucket: Option<&str>) -> bool {
-        self.scopes.contains(&scope) && bucket.map_or_else(|| self.has_all_buckets(), |bucket| self.has_bucket(bucket))
+        if !self.scopes.contains(&scope) {
+            return false;
+        }
+
+        match bucket {
+            Some(bucket) => self.has_bucket(bucket),
+            None => self.has_all_buckets(),
+        }
     }
 
     fn has_all_buckets(&self) -> bool {
@@ -90,13 +111,14 @@ impl Grant {
         self.allows(Scope::Backup, None) || self.allows(Scope::Admin, None)
     }
 
-    fn has_rights_of(&self, other: &Self) -> bool {
+    /// Whether both grants allow the same requests. Their expiry and their traffic limits may differ.
+    fn has_same_rights(&self, other: &Self) -> bool {
         self.scopes == other.scopes && self.buckets == other.buckets && self.single_keys == other.single_keys
     }
 
     /// Whether the token is for this bucket.
     pub fn has_bucket(&self, bucket: &str) -> bool {
-        // The copy that a conversion makes can hold the values of any bucket, so a pattern such as `r*` must not reach it.
+        // A conversion's staging bucket can hold the values of any bucket, so a pattern such as `r*` must not reach it.
         if Conversion::is_staging_bucket(bucket) {
             return self.has_all_buckets();
         }
@@ -109,24 +131,34 @@ impl Grant {
     }
 }
 
-/// The entry of a token in the catalogue.
+/// The JSON of a token's entry in the catalogue.
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct TokenEntry {
     /// The name of the token.
     name: String,
     /// The hash of the token, 64 hex digits.
     hash: String,
-    /// A client has chosen the text, and may send it again: `rondo apply` does so each time.
+    /// Whether a client has chosen the token's text, and may set it again. `rondo apply` does so on every run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_declared: bool,
     #[serde(flatten)]
     grant: Grant,
 }
 
-/// What is remembered of this entry after its revocation.
-fn fingerprint(entry: &str) -> Option<String> {
-    let stored = serde_json::from_str::<Stored>(entry).ok().filter(|stored| stored.is_declared)?;
-    stored.hash.get(..16).map(String::from)
+impl TokenEntry {
+    /// `None` if this release cannot read the text.
+    fn parse(text: &str) -> Option<Self> {
+        serde_json::from_str(text).ok()
+    }
+
+    fn to_text(&self) -> String {
+        serde_json::to_string(self).expect("invariant: a grant can be encoded as JSON")
+    }
+
+    /// What the catalogue remembers of the token after its revocation.
+    fn short_hash(&self) -> Option<String> {
+        self.hash.get(..SHORT_HASH_DIGITS).map(String::from)
+    }
 }
 
 /// The sender of a request, as its access token shows.
@@ -137,19 +169,19 @@ pub struct Sender {
     /// What the token allows.
     pub grant: Grant,
     hash: [u8; 32],
-    /// The token is revoked, but the catalogue on disk still has it.
+    /// Whether the token is revoked, although the catalogue on this node's disk still has it.
     is_revoked: AtomicBool,
-    /// The limits on its traffic, with what was used.
+    /// Enforces the limits on the token's traffic, and remembers how much of them was used.
     pub rate: RateLimits,
-    /// What its requests hold of this node's limits.
+    /// The share of this node's capacity that the token's requests are using.
     pub in_flight: InFlight,
-    /// When the audit log last noted that this sender reads a backup, in µs since the process started.
+    /// When the audit log last noted that this sender reads a backup, in µs since the process started. 0: never.
     noted_us: AtomicU64,
     /// When this node last saw the token, in seconds since 1970. 0: not since it started.
     used_s: AtomicU64,
 }
 
-/// What requests hold of the limits of a node.
+/// What the requests in progress are using, for each resource that a node limits.
 #[derive(Debug, Default)]
 pub struct InFlight {
     /// Requests on objects, and listings.
@@ -171,8 +203,16 @@ pub struct InFlight {
 impl Sender {
     fn new(name: String, grant: Grant, hash: [u8; 32]) -> Arc<Self> {
         let rate = RateLimits::new(&grant.limits);
-        let (is_revoked, in_flight, noted_us, used_s) = Default::default();
-        Arc::new(Self { name, grant, hash, is_revoked, rate, in_flight, noted_us, used_s })
+        Arc::new(Self {
+            name,
+            grant,
+            hash,
+            is_revoked: AtomicBool::new(false),
+            rate,
+            in_flight: InFlight::default(),
+            noted_us: AtomicU64::new(0),
+            used_s: AtomicU64::new(0),
+        })
     }
 
     /// The token as a backup has it.
@@ -180,12 +220,16 @@ impl Sender {
         SavedToken { name: self.name.clone(), hash: hex(&self.hash), grant: serde_json::json!(self.grant) }
     }
 
-    /// Whether the audit log should note that this sender reads a page of a backup. Once a minute is enough: a backup has
-    /// thousands of pages.
+    /// Whether the audit log should note that this sender reads a page of a backup. A backup has thousands of pages, so
+    /// this returns true at most once a minute.
     pub fn notes_page(&self, now: Now) -> bool {
         let now_us = now.as_micros() as u64;
-        let is_due = |last: u64| (last == 0 || now_us >= last + PAGES_NOTED_EVERY_US).then_some(now_us.max(1));
-        self.noted_us.try_update(Ordering::Relaxed, Ordering::Relaxed, is_due).is_ok()
+        let updated = self.noted_us.try_update(Ordering::Relaxed, Ordering::Relaxed, |last_us| {
+            let is_due = last_us == 0 || now_us >= last_us + PAGES_NOTED_EVERY_US;
+            // The stored time is at least 1, because 0 means never.
+            if is_due { Some(now_us.max(1)) } else { None }
+        });
+        updated.is_ok()
     }
 }
 
@@ -200,7 +244,7 @@ pub enum TokenRefused {
 
 /// An access token from a file of this node. It allows everything.
 pub(crate) enum FileToken {
-    /// The cluster's secret stands for it.
+    /// It is derived from the cluster's secret.
     OfSecret(AccessToken),
     /// An operator chose it.
     Given(AccessToken),
@@ -231,8 +275,9 @@ impl FileToken {
 
 /// All access tokens of the cluster. Shared by all workers; a lookup takes no lock.
 pub(crate) struct AccessTokens {
-    /// By the first bytes of their hashes.
+    /// The tokens of the catalogue, by the [first bytes](table_key) of their hashes.
     known: ArcSwap<HashMap<u64, Arc<Sender>>>,
+    /// The tokens from this node's files.
     of_files: ArcSwap<Vec<Arc<Sender>>>,
 }
 
@@ -253,27 +298,34 @@ impl AccessTokens {
     pub(crate) fn take(&self, entries: &dyn Entries) {
         let before = self.known.load();
         let mut known = HashMap::new();
+
         for (entry, text) in tokens_in(entries) {
-            let stored = serde_json::from_str::<Stored>(text).ok();
-            let Some((Stored { name, grant, .. }, hash)) =
-                stored.and_then(|stored| unhex(&stored.hash).map(|hash| (stored, hash)))
-            else {
+            let Some((TokenEntry { name, grant, .. }, hash)) = parse_with_hash(text) else {
                 tracing::warn!(entry, "cannot read an access token written by another release, so it grants no access");
                 continue;
             };
-            let kept = before.get(&key(&hash)).filter(|kept| kept.name == name && kept.grant == grant);
-            let sender = kept.cloned().unwrap_or_else(|| Sender::new(name, grant, hash));
-            known.insert(key(&hash), sender);
+
+            // An unchanged token keeps its sender, and with it the counts of what its requests use.
+            let sender = match before.get(&table_key(&hash)) {
+                Some(old) if old.name == name && old.grant == grant => old.clone(),
+                _ => Sender::new(name, grant, hash),
+            };
+            known.insert(table_key(&hash), sender);
         }
+
         self.known.store(Arc::new(known));
     }
 
-    /// Refuses the tokens that a newer catalogue lacks, before that is durable. The disk may hang or fail.
+    /// Refuses the tokens that a newer catalogue lacks, from now on. This is called before that catalogue is durable,
+    /// so that a revocation takes effect even if the disk hangs or fails.
     pub(crate) fn revoke_missing(&self, newest: &dyn Entries) {
-        let hashes: HashSet<_> =
-            tokens_in(newest).filter_map(|(_, text)| unhex(&serde_json::from_str::<Stored>(text).ok()?.hash)).collect();
-        for sender in self.known.load().values().filter(|sender| !hashes.contains(&sender.hash)) {
-            sender.is_revoked.store(true, Ordering::Relaxed);
+        let tokens = tokens_in(newest).filter_map(|(_, text)| parse_with_hash(text));
+        let valid_hashes: HashSet<_> = tokens.map(|(_, hash)| hash).collect();
+
+        for sender in self.known.load().values() {
+            if !valid_hashes.contains(&sender.hash) {
+                sender.is_revoked.store(true, Ordering::Relaxed);
+            }
         }
     }
 
@@ -284,19 +336,31 @@ impl AccessTokens {
 
     /// Checks that the token of a sender was not revoked and has not expired since it was found.
     pub(crate) fn confirm(&self, sender: &Sender, now_s: u64) -> Result<(), TokenRefused> {
-        let now = self.find_hash(sender.hash, now_s)?;
-        // The request was allowed by rights that the token may have lost.
-        if now.grant.has_rights_of(&sender.grant) { Ok(()) } else { Err(TokenRefused::Unknown) }
+        let current = self.find_hash(sender.hash, now_s)?;
+
+        // The request was allowed by rights that the token may have lost since.
+        if current.grant.has_same_rights(&sender.grant) { Ok(()) } else { Err(TokenRefused::Unknown) }
     }
 
     fn find_hash(&self, hash: [u8; 32], now_s: u64) -> Result<Arc<Sender>, TokenRefused> {
-        let (known, of_files) = (self.known.load(), self.of_files.load());
-        let mut candidates = known.get(&key(&hash)).into_iter().chain(of_files.iter());
-        let found = candidates.find(|sender| sender.hash.ct_eq(&hash).into());
-        let found = found.filter(|sender| !sender.is_revoked.load(Ordering::Relaxed)).ok_or(TokenRefused::Unknown)?;
-        found.note_use(now_s);
-        let has_expired = found.grant.expires_s.is_some_and(|expires_s| expires_s <= now_s);
-        if has_expired { Err(TokenRefused::Expired) } else { Ok(found.clone()) }
+        let known = self.known.load();
+        let of_files = self.of_files.load();
+
+        // The table is keyed by only a part of the hash, so the whole hash is compared, in constant time.
+        let has_hash = |sender: &&Arc<Sender>| bool::from(sender.hash.ct_eq(&hash));
+        let of_catalogue = known.get(&table_key(&hash)).filter(has_hash);
+        let Some(sender) = of_catalogue.or_else(|| of_files.iter().find(has_hash)) else {
+            return Err(TokenRefused::Unknown);
+        };
+        if sender.is_revoked.load(Ordering::Relaxed) {
+            return Err(TokenRefused::Unknown);
+        }
+
+        // The use of an expired token is noted too, so that the status can warn that its clients are being refused.
+        sender.note_use(now_s);
+
+        let has_expired = sender.grant.expires_s.is_some_and(|expires_s| expires_s <= now_s);
+        if has_expired { Err(TokenRefused::Expired) } else { Ok(sender.clone()) }
     }
 
     /// All tokens of the catalogue, in order of their names.
@@ -307,84 +371,25 @@ impl AccessTokens {
     }
 }
 
-/// A change of the tokens.
-pub(crate) enum TokenChange {
-    /// Creates a token.
-    Create {
-        /// The name of the token.
-        name: String,
-        /// The value of its entry.
-        value: String,
-    },
-    /// Creates a token, or replaces the one of this name.
-    Set { name: String, value: String },
-    /// Revokes the token of this name.
-    Revoke(String),
-}
-
-impl TokenChange {
-    pub(crate) fn create(name: &str, token: &AccessToken, grant: Grant) -> Self {
-        Self::restore(name, hex(&AccessToken::hash(token.as_str())), grant)
-    }
-
-    pub(crate) fn set(name: &str, token: &AccessToken, grant: Grant) -> Self {
-        Self::Set { name: name.into(), value: Self::value(name, hex(&AccessToken::hash(token.as_str())), true, grant) }
-    }
-
-    pub(crate) fn restore(name: &str, hash: String, grant: Grant) -> Self {
-        Self::Create { name: name.into(), value: Self::value(name, hash, false, grant) }
-    }
-
-    fn value(name: &str, hash: String, is_declared: bool, grant: Grant) -> String {
-        let stored = Stored { name: name.into(), hash, is_declared, grant };
-        serde_json::to_string(&stored).expect("invariant: a grant can be encoded as JSON")
-    }
-
-    /// The entries to set, with their values. None if there is such a token already, or none to revoke. `random` chooses the
-    /// place of a new token, so that two registries rarely choose the same at one time.
-    pub(crate) fn entries(&self, entries: &dyn Entries, random: u64) -> Result<Writes, BucketError> {
-        let (Self::Create { name, .. } | Self::Set { name, .. } | Self::Revoke(name)) = self;
-        let has_name = |text: &str| serde_json::from_str::<Stored>(text).is_ok_and(|stored| stored.name == *name);
-        let mut named = tokens_in(entries).filter(|(_, text)| has_name(text)).peekable();
-        let revoked = || entries.value(REVOKED).unwrap_or_default().split_whitespace().map(String::from);
-        match self {
-            Self::Set { value, .. } if fingerprint(value).is_some_and(|own| revoked().any(|other| other == own)) => {
-                Err(BucketError::Revoked)
-            }
-            Self::Create { .. } if named.next().is_some() => Ok(Vec::new()),
-            Self::Set { value, .. } if named.peek().is_some() => Ok(named
-                .filter(|(_, text)| text != value)
-                .map(|(entry, _)| (entry.into(), Some(value.clone())))
-                .collect()),
-            Self::Create { value, .. } | Self::Set { value, .. } => {
-                let is_free = |name: &String| entries.value(name).is_none();
-                let free: Vec<_> = (0..TOKENS_MAX).map(|number| format!("{ENTRY}{number}")).filter(is_free).collect();
-                let place = free.get((random % free.len().max(1) as u64) as usize);
-                place
-                    .map(|name| vec![(name.clone(), Some(value.clone()))])
-                    .ok_or(BucketError::TooManyTokens(TOKENS_MAX))
-            }
-            Self::Revoke(_) => {
-                // An earlier release would take the entry for a bucket.
-                let own = named.peek().and_then(|(_, text)| fingerprint(text)).filter(|_| entries.are_decided());
-                let all = own.map(|own| Vec::from_iter([own].into_iter().chain(revoked()).take(REVOKED_MAX)));
-                let noted = all.map(|all| (REVOKED.into(), Some(all.join(" "))));
-                Ok(named.map(|(entry, _)| (entry.into(), None)).chain(noted).collect())
-            }
-        }
-    }
-}
-
 /// Whether the entry with this name is about access tokens, and not a bucket.
 pub(crate) fn is_token(entry: &str) -> bool {
-    entry.starts_with(ENTRY) || entry == REVOKED || entry == revocations::ENDED
+    entry.starts_with(ENTRY_PREFIX) || entry == REVOKED || entry == revocations::ENDED
 }
 
+/// The name and the text of each entry that holds a token.
 fn tokens_in(entries: &dyn Entries) -> impl Iterator<Item = (&str, &str)> {
-    entries.starting_with(ENTRY)
+    entries.starting_with(ENTRY_PREFIX)
 }
 
-fn key(hash: &[u8; 32]) -> u64 {
+/// Parses a token's entry, and decodes its hash. `None` if this release cannot read either.
+fn parse_with_hash(text: &str) -> Option<(TokenEntry, [u8; 32])> {
+    let token = TokenEntry::parse(text)?;
+    let hash = unhex(&token.hash)?;
+    Some((token, hash))
+}
+
+/// The first eight bytes of a hash, by which the table finds a token.
+fn table_key(hash: &[u8; 32]) -> u64 {
     u64::from_le_bytes(*hash.first_chunk().expect("invariant: a hash has 32 bytes"))
 }
 
@@ -393,10 +398,11 @@ fn hex(hash: &[u8; 32]) -> String {
 }
 
 fn unhex(digits: &str) -> Option<[u8; 32]> {
-    let mut bytes = [0; 32];
     if digits.len() != 64 || !digits.is_ascii() {
         return None;
     }
+
+    let mut bytes = [0; 32];
     for (index, byte) in bytes.iter_mut().enumerate() {
         *byte = u8::from_str_radix(&digits[2 * index..][..2], 16).ok()?;
     }
@@ -406,6 +412,7 @@ fn unhex(digits: &str) -> Option<[u8; 32]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::catalogue::error::BucketError;
     use rondo_gossip::Registry;
     use rondo_ring::NodeId;
 

@@ -1,8 +1,14 @@
-//! What a node does not give up when it learns an edition of another branch of the catalogue (G25).
+//! What a node keeps in force when it learns of a catalogue that has forgotten earlier decisions.
 //!
-//! With a lower generation, stores would refuse the rows of the higher one, and no refill would end. Without a revocation, a
-//! leaked token would be valid again. Without the entry of the defaults, the catalogue would take the founders' N for the one in
-//! force. The node keeps all this in force, and proposes it until it is decided.
+//! If most voters are restored from old disks, the catalogue *branches*: they go on deciding from an old state, and
+//! their entries replace the ones that a node had. Most differences are simply accepted, but three would do harm (G25):
+//!
+//! - Without a revocation, a leaked token would be valid again.
+//! - Without the entry of the defaults, the N with which the cluster was bootstrapped would count as the one in force.
+//! - With a lower generation, stores would refuse the rows of the higher one, and no refill would ever end.
+//!
+//! The writes that repair these three are *amendments*. The node applies them on top of the decided entries, and
+//! proposes them until they are decided too.
 
 use std::collections::BTreeMap;
 
@@ -16,20 +22,36 @@ use super::defaults;
 /// Entries that are in force here in place of the decided ones. `None` removes the entry.
 pub(crate) type Amendments = BTreeMap<String, Option<String>>;
 
-/// The number of amendments in one edit. All those of tokens fit.
+/// The most amendments in one edit. That is enough for every revocation, and the two entries that list revoked tokens.
 pub(crate) const PROPOSED_MAX: usize = revocations::ENDED_MAX + 2;
 
-/// The writes that give `after` the revocations, defaults and generations of `before`, in this order. There are none if `after`
-/// descends from `before`.
+/// The writes that give `after` the revocations, defaults and generations of `before`, in this order. There are none if
+/// `after` descends from `before`.
 pub(crate) fn between(before: &dyn Entries, after: &dyn Entries) -> Writes {
-    let changed = before.values().filter(|(name, entry)| !is_token(name) && after.value(name) != Some(entry));
-    let fallen = changed.filter(|(name, entry)| generation(after.value(name)) < generation(Some(entry)));
-    let buckets = fallen.map(|(name, entry)| (name.into(), Some(entry.into())));
-    let chosen = before.value(defaults::ENTRY).filter(|_| after.value(defaults::ENTRY).is_none());
-    let chosen = chosen.map(|entry| (defaults::ENTRY.into(), Some(entry.into())));
-    revocations::lost(before, after).into_iter().chain(chosen).chain(buckets).collect()
+    let mut writes = revocations::lost(before, after);
+
+    // The entry of the defaults is never removed, so if it is missing, it was forgotten.
+    if let Some(entry) = before.value(defaults::ENTRY)
+        && after.value(defaults::ENTRY).is_none()
+    {
+        writes.push((defaults::ENTRY.into(), Some(entry.into())));
+    }
+
+    for (name, entry) in before.values() {
+        if is_token(name) || after.value(name) == Some(entry) {
+            continue;
+        }
+
+        if generation(after.value(name)) < generation(Some(entry)) {
+            writes.push((name.into(), Some(entry.into())));
+        }
+    }
+
+    writes
 }
 
+/// The generation in a bucket's entry. It is the first generation if the entry is missing or cannot be read.
 fn generation(entry: Option<&str>) -> Generation {
-    entry.and_then(|entry| serde_json::from_str::<BucketState>(entry).ok()).unwrap_or_default().generation
+    let state = entry.and_then(|entry| serde_json::from_str::<BucketState>(entry).ok());
+    state.unwrap_or_default().generation
 }

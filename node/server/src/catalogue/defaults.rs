@@ -1,23 +1,31 @@
-//! The default N, R, W and `strict`, and the buckets that follow them (docs/decisions/0051-changing-the-defaults.md).
-//! The default `compatibility` is for the whole cluster: no bucket has its own.
+//! The default N, R, W and `strict`, and how buckets follow them (docs/decisions/0051-changing-the-defaults.md).
+//!
+//! A bucket *follows* each default that it has not set itself, also when an operator changes that default later. Its
+//! state records which values are its *own*. Two rules keep R + W > N from ending unnoticed:
+//!
+//! - R and W follow the defaults as a pair. A bucket that sets one of them owns both.
+//! - A bucket whose own R or W is a number also owns its N. So does a linearizable bucket.
+//!
+//! The defaults are one entry of the catalogue. Until an operator first changes them there is no entry, and they are
+//! those with which the cluster was bootstrapped. The entry also has `compatibility`, which is for the whole cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rondo_coordinator::{Bucket, BucketState, ConsistencyLevel, FieldError, LevelUse};
+use rondo_coordinator::{Bucket, ConsistencyLevel, FieldError, LevelUse};
 use rondo_gossip::catalogue::Entries;
 use rondo_ring::{Compatibility, FirstN, Places, ReplicationFactor, Topology};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// The name of their entry in the catalogue. No bucket has it.
+/// The name of the defaults' entry in the catalogue. No bucket can have this name.
 pub(crate) const ENTRY: &str = "buckets:defaults";
 
 const ALLOWED_FIELDS: &str = "the fields n, r, w, strict and compatibility";
 
-/// What an operator has chosen. The entry is never removed.
+/// The JSON of the entry: what an operator has chosen. The entry is never removed.
 #[derive(Serialize, Deserialize)]
-struct Entry {
+struct DefaultsEntry {
     n: ReplicationFactor,
     r: ConsistencyLevel,
     w: ConsistencyLevel,
@@ -29,11 +37,12 @@ struct Entry {
     history: History,
 }
 
+/// What is remembered of earlier changes of the default N.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct History {
-    /// Whether N was ever another one than that of the founders.
+    /// Whether the default N has ever changed since the cluster was bootstrapped.
     was_resized: bool,
-    /// The regions that had places when N was last chosen.
+    /// The regions that had replica slots when an operator last set the default N.
     regions: BTreeSet<String>,
 }
 
@@ -52,20 +61,22 @@ impl Defaults {
     /// The name of the default that is no property of a bucket.
     pub(crate) const COMPATIBILITY: &str = "compatibility";
 
-    /// Those of a cluster that was founded with these properties.
+    /// The defaults of a cluster that was bootstrapped with these properties, and has never changed them.
     pub(crate) fn bootstrapped(mut bucket: Bucket) -> Self {
         bucket.state.first_default = Some(bucket.n);
         Self { bucket: Arc::new(bucket), compatibility: None, history: History::default() }
     }
 
-    /// Those of the same cluster in these entries.
+    /// The defaults according to these entries. `self` only supplies the values from the cluster's bootstrap, which are
+    /// in no entry.
     pub(crate) fn of(&self, entries: &dyn Entries) -> Self {
-        match entries.value(ENTRY).and_then(|text| serde_json::from_str(text).ok()) {
-            Some(Entry { n, r, w, strict, compatibility, history }) => {
-                Self { bucket: Arc::new(Bucket { n, r, w, strict, ..self.bootstrap_record() }), compatibility, history }
-            }
-            None => Self::bootstrapped(self.bootstrap_record()),
-        }
+        let entry = entries.value(ENTRY).and_then(|text| serde_json::from_str(text).ok());
+        let Some(DefaultsEntry { n, r, w, strict, compatibility, history }) = entry else {
+            return Self::bootstrapped(self.at_bootstrap());
+        };
+
+        let bucket = Bucket { n, r, w, strict, ..self.at_bootstrap() };
+        Self { bucket: Arc::new(bucket), compatibility, history }
     }
 
     /// The properties of a bucket without an entry.
@@ -73,29 +84,36 @@ impl Defaults {
         &self.bucket
     }
 
-    /// The release whose results the cluster gives: the operator's choice, or else what it gave before its upgrade.
+    /// The release whose behaviour the cluster presents to clients. Unless an operator has chosen one, an upgrade
+    /// leaves it as it was.
     pub fn compatibility(&self, topology: &Topology) -> Compatibility {
         self.compatibility.unwrap_or_else(|| topology.compatibility())
     }
 
-    /// The defaults with which the cluster was founded.
-    pub(crate) fn bootstrap_record(&self) -> Bucket {
+    /// The defaults with which the cluster was bootstrapped.
+    pub(crate) fn at_bootstrap(&self) -> Bucket {
         let quorum = ConsistencyLevel::Quorum;
         Bucket { n: self.bucket.first_n().n(), r: quorum, w: quorum, strict: None, ..Bucket::clone(&self.bucket) }
     }
 
-    /// Whether N was ever another one than that of the founders.
+    /// Whether the default N has ever changed since the cluster was bootstrapped.
     pub(crate) fn was_resized(&self) -> bool {
         self.history.was_resized
     }
 
-    /// Whether an operator has decided where buckets are kept: N reaches a second region, or was set while these regions had places.
+    /// Whether an operator has decided in which regions buckets are kept, given these replica slots. If not, the status
+    /// asks for that decision.
     pub fn are_chosen_for(&self, places: &Places) -> bool {
-        places.of_bucket(self.bucket.n).iter().len() > 1
-            || places.iter().all(|(region, _)| self.history.regions.contains(region))
+        let reaches_second_region = places.of_bucket(self.bucket.n).iter().len() > 1;
+        if reaches_second_region {
+            return true;
+        }
+
+        // Staying in one region counts as a decision if N was set while all these regions already had slots.
+        places.iter().all(|(region, _)| self.history.regions.contains(region))
     }
 
-    /// Gives a bucket the defaults of what it has not set.
+    /// Gives a bucket the default for each value that is not its own.
     pub fn applied_to(&self, mut bucket: Bucket) -> Bucket {
         if !bucket.state.has_own_n {
             bucket.n = self.bucket.n;
@@ -103,13 +121,19 @@ impl Defaults {
         if !bucket.state.has_own_strict {
             bucket.strict = self.bucket.strict;
         }
+
+        // A linearizable bucket always uses a majority.
         if !bucket.state.has_own_levels && !bucket.is_linearizable() {
-            [bucket.r, bucket.w] = [self.bucket.r, self.bucket.w].map(|level| self.level_for(bucket.n, level));
+            bucket.r = self.level_for(bucket.n, self.bucket.r);
+            bucket.w = self.level_for(bucket.n, self.bucket.w);
         }
         bucket
     }
 
-    /// A default level in a bucket with this N. A number is meant for the default N, so for another one it becomes a word.
+    /// Translates the default R or W for a bucket with this N.
+    ///
+    /// A numeric level is meant for the default N. For any other N, it is replaced by the named level that means the
+    /// same, such as `quorum`. A level that this N cannot satisfy becomes `all`.
     fn level_for(&self, n: ReplicationFactor, level: ConsistencyLevel) -> ConsistencyLevel {
         let level = if n == self.bucket.n { level } else { level.for_any_n(self.bucket.n) };
         level.check(n, LevelUse::Write).unwrap_or(ConsistencyLevel::All)
@@ -121,52 +145,82 @@ impl Defaults {
         current: &Bucket,
         fields: &Map<String, Value>,
     ) -> Result<Bucket, Vec<FieldError>> {
-        let follows = |name: &str| fields.get(name) == Some(&Value::Null) && !current.is_linearizable();
+        // Separate the fields that return to their defaults from those that are given a value.
+        let is_reset = |name: &str| fields.get(name) == Some(&Value::Null) && !current.is_linearizable();
         let mut given = fields.clone();
-        given.retain(|name, _| !(Self::FIELDS.contains(&name.as_str()) && follows(name)));
-        let is_own = |names: &[&str], was_own: bool| {
-            names.iter().any(|name| given.contains_key(*name)) || was_own && !names.iter().any(|name| follows(name))
-        };
-        let has_own_n = is_own(&["n"], current.state.has_own_n);
-        let has_own_levels = is_own(&["r", "w"], current.state.has_own_levels);
-        // The defaults of R and W are set at the end, when N is known.
-        let level = |name, own| if has_own_levels && !follows(name) { own } else { ConsistencyLevel::Quorum };
-        let n = if has_own_n { current.n } else { self.bucket.n };
-        let mut bucket =
-            Bucket { n, r: level("r", current.r), w: level("w", current.w), ..current.clone() }.changed(&given)?;
-        for (name, own, default) in [("r", &mut bucket.r, self.bucket.r), ("w", &mut bucket.w, self.bucket.w)] {
-            if follows(name) && bucket.mode == current.mode {
-                *own = self.level_for(bucket.n, default);
+        given.retain(|name, _| !(Self::FIELDS.contains(&name.as_str()) && is_reset(name)));
+
+        // A value is the bucket's own if it is given now, or if it was its own before and is not reset.
+        let keeps_own_n = current.state.has_own_n && !is_reset("n");
+        let has_own_n = given.contains_key("n") || keeps_own_n;
+        let keeps_own_levels = current.state.has_own_levels && !is_reset("r") && !is_reset("w");
+        let has_own_levels = given.contains_key("r") || given.contains_key("w") || keeps_own_levels;
+
+        // The default R and W depend on N, which is not known yet. Until then, `quorum` stands in for them.
+        let mut base = current.clone();
+        if !has_own_n {
+            base.n = self.bucket.n;
+        }
+        if !has_own_levels || is_reset("r") {
+            base.r = ConsistencyLevel::Quorum;
+        }
+        if !has_own_levels || is_reset("w") {
+            base.w = ConsistencyLevel::Quorum;
+        }
+
+        let mut bucket = base.changed(&given)?;
+        if bucket.mode == current.mode {
+            if is_reset("r") {
+                bucket.r = self.level_for(bucket.n, self.bucket.r);
+            }
+            if is_reset("w") {
+                bucket.w = self.level_for(bucket.n, self.bucket.w);
             }
         }
+
+        // The level that `strong` stands for depends on the other level, so it is resolved last.
         bucket.resolve_strong(&given);
 
+        // Registers cannot be resized, and a numeric R or W is only right for one N. Neither can follow the default N.
         let has_own_levels = has_own_levels && !bucket.is_linearizable();
-        let needs_its_n = bucket.is_linearizable() || has_own_levels && has_a_number(&bucket);
-        if needs_its_n && follows("n") {
+        let needs_own_n = bucket.is_linearizable() || (has_own_levels && has_a_number(&bucket));
+        if needs_own_n && is_reset("n") {
             let allowed = "a number, if the bucket is linearizable, or if its r or w is a number";
             return Err(vec![FieldError::new("n", &Value::Null, allowed)]);
         }
-        let has_own_strict = fields.get("strict").map_or(current.state.has_own_strict, |value| !value.is_null());
-        bucket.state =
-            BucketState { has_own_n: has_own_n || needs_its_n, has_own_levels, has_own_strict, ..bucket.state };
+
+        bucket.state.has_own_n = has_own_n || needs_own_n;
+        bucket.state.has_own_levels = has_own_levels;
+        bucket.state.has_own_strict = match fields.get("strict") {
+            Some(value) => !value.is_null(),
+            None => current.state.has_own_strict,
+        };
         Ok(self.applied_to(bucket))
     }
 
-    /// The first N that a bucket gets while it is empty. As long as the default N has never changed, that number stands for
-    /// the default, as it does for release 0.3.0.
+    /// The *first N* that a bucket with these properties gets if it is empty. That is the N with which a bucket begins.
+    /// Once it has data, only a resize changes its replicas.
     pub(crate) fn first_n_of(&self, bucket: &Bucket) -> FirstN {
-        let has_default = !bucket.state.has_own_n || !self.was_resized() && bucket.n == self.bucket.n;
-        if has_default && !bucket.is_linearizable() { self.bucket.first_n() } else { FirstN::Own(bucket.n) }
+        // Registers cannot be resized, so they must not be taken along when the default is.
+        if bucket.is_linearizable() {
+            return FirstN::Own(bucket.n);
+        }
+
+        // As long as the default N has never changed, setting that same number counts as following the default, as it
+        // does in release 0.3.0.
+        let equals_unchanged_default = !self.was_resized() && bucket.n == self.bucket.n;
+        if !bucket.state.has_own_n || equals_unchanged_default { self.bucket.first_n() } else { FirstN::Own(bucket.n) }
     }
 
-    /// Lets a bucket without rows begin anew with its present N.
+    /// Lets a bucket without rows start afresh with its present N, so that it needs no resize.
     pub(crate) fn give_first_n(&self, bucket: &mut Bucket) {
-        let first = self.first_n_of(bucket);
-        bucket.state.first_default = matches!(first, FirstN::Default(_)).then_some(first.n());
+        bucket.state.first_default = match self.first_n_of(bucket) {
+            FirstN::Default(n) => Some(n),
+            FirstN::Own(_) => None,
+        };
     }
 
-    /// Returns the defaults with these fields changed, in a cluster with these places.
+    /// Returns the defaults with these fields changed, in a cluster with these replica slots.
     pub fn changed(&self, fields: &Map<String, Value>, places: &Places) -> Result<Self, Vec<FieldError>> {
         let mut fields = fields.clone();
         let compatibility = match fields.remove(Self::COMPATIBILITY) {
@@ -174,24 +228,29 @@ impl Defaults {
             Some(value) => Some(parse_compatibility(&value)?),
         };
 
-        let others = fields.iter().filter(|(name, _)| !Self::FIELDS.contains(&name.as_str()));
-        let errors = Vec::from_iter(others.map(|(name, value)| FieldError::new(name, value, ALLOWED_FIELDS)));
+        let unknown = fields.iter().filter(|(name, _)| !Self::FIELDS.contains(&name.as_str()));
+        let errors = Vec::from_iter(unknown.map(|(name, value)| FieldError::new(name, value, ALLOWED_FIELDS)));
         if !errors.is_empty() {
             return Err(errors);
         }
-        let (bucket, mut history) = (self.bucket.changed(&fields)?, self.history.clone());
+
+        let bucket = self.bucket.changed(&fields)?;
+
+        let mut history = self.history.clone();
         history.was_resized |= bucket.n != self.bucket.n;
         if fields.contains_key("n") {
             history.regions = places.iter().map(|(region, _)| region.into()).collect();
         }
+
         Ok(Self { bucket: Arc::new(bucket), compatibility, history })
     }
 
+    /// The write that stores these defaults in the catalogue.
     pub(crate) fn entry(&self) -> (String, Option<String>) {
         let Bucket { n, r, w, strict, .. } = *self.bucket;
-        let entry = Entry { n, r, w, strict, compatibility: self.compatibility, history: self.history.clone() };
-        let text = serde_json::to_string(&entry);
-        (ENTRY.into(), Some(text.expect("invariant: names and numbers have a JSON form")))
+        let entry = DefaultsEntry { n, r, w, strict, compatibility: self.compatibility, history: self.history.clone() };
+        let text = serde_json::to_string(&entry).expect("invariant: names and numbers have a JSON form");
+        (ENTRY.into(), Some(text))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Failures of changes of buckets and access tokens.
+//! The errors of changing a bucket, the defaults or an access token. The HTTP server shows their messages to clients.
 
 use std::time::Duration;
 
@@ -60,7 +60,7 @@ pub enum BucketError {
 }
 
 impl BucketError {
-    /// Whether the change may still take effect.
+    /// Whether the change has certainly not been made, or may still take effect.
     pub fn outcome(&self) -> Outcome {
         match self {
             Self::Undecided(EditError::Unconfirmed | EditError::NotInForce) | Self::Storage(_) | Self::Slow(_) => {

@@ -1,8 +1,12 @@
-//! Decides which buckets have a gap in their kept changes after a loss of data.
+//! Decides which buckets have a gap in their change feed after a loss of data.
 //!
-//! A follower gets a state only once a [quorum](Bucket::follower_quorum) of the key's replicas has it. So its copy can only be
-//! ahead of the bucket if all of such a quorum have lost data together. The node that finds this notes it on its own disk at once.
-//! It may be away or gone when a follower asks, so `background/gaps.rs` then puts the gap into the bucket's entry in the catalogue.
+//! A *follower* is a client that reads the change feed, to keep its own copy of a bucket. If the bucket loses a write
+//! that the follower has seen, the copy is wrong, and the follower must be told so by a gap. A follower sees a write
+//! only once a [quorum](Bucket::follower_quorum) of the key's replicas has it. So a gap is needed only if all replicas
+//! of such a quorum have lost data together.
+//!
+//! The node that finds such a loss notes the gap on its own disk at once. That node may be down or gone when a follower
+//! asks, so `background/gaps.rs` then puts the gap into the bucket's entry in the catalogue.
 
 use std::ops::RangeInclusive;
 
@@ -21,12 +25,13 @@ pub(crate) struct Loss {
     pub(crate) partition: PartitionId,
     /// The nodes whose disks have lost writes. Members that were declared lost count without being named.
     pub(crate) disks: Vec<NodeId>,
-    /// Only buckets with so many replicas are judged. A refill can end earlier for those with few.
+    /// The loss concerns only buckets whose number of replicas is in this range. A refill can end earlier for buckets
+    /// with few replicas than for the others.
     pub(crate) replicas: RangeInclusive<usize>,
 }
 
 impl Loss {
-    /// The loss of no more than the members that were declared lost.
+    /// A loss that consists only of the members that were declared lost.
     pub(super) fn of_members(partition: PartitionId) -> Self {
         Self { partition, disks: Vec::new(), replicas: 1..=usize::MAX }
     }
@@ -35,23 +40,49 @@ impl Loss {
 impl Buckets {
     /// Notes a gap in each bucket that these losses may have set back. May wait for the disk.
     pub(crate) fn note_losses(&self, topology: &Topology, losses: &[Loss], store: &Store) {
-        let mut hit = self.all();
-        hit.retain(|(name, bucket)| {
-            bucket.keep_changes.is_some() && losses.iter().any(|loss| may_set_back(topology, name, bucket, loss))
+        let mut affected = self.all();
+        affected.retain(|(name, bucket)| {
+            let has_feed = bucket.keep_changes.is_some();
+            has_feed && losses.iter().any(|loss| may_set_back(topology, name, bucket, loss))
         });
-        if !hit.is_empty() && !mutant("notes no gaps") {
-            store.change_feed().note_gaps(hit.into_iter().map(|(name, _)| name).collect());
-            self.gaps_noted.notify_one();
+        if affected.is_empty() {
+            return;
         }
+
+        if mutant("notes no gaps") {
+            return;
+        }
+
+        store.change_feed().note_gaps(affected.into_iter().map(|(name, _)| name).collect());
+        self.gaps_noted.notify_one();
     }
 }
 
+/// Whether the loss may have taken a write from this bucket that a follower has already seen.
 fn may_set_back(topology: &Topology, name: &str, bucket: &Bucket, loss: &Loss) -> bool {
-    let Loss { partition, disks, replicas } = loss;
-    let placement = topology.placement(*partition, topology.replication(name, bucket.first_n()));
-    let has_lost = |node: NodeId| disks.contains(&node) || topology.member(node).is_none_or(|it| it.role == Role::Lost);
-    let quorum_at =
-        |node| Quorum::of(topology, &placement, (LevelUse::Read, bucket.follower_quorum()), site(topology, node));
-    replicas.contains(&placement.read_set().len())
-        && placement.read_set().iter().any(|&replica| has_lost(replica) && quorum_at(replica).is_met_by(has_lost))
+    let n = topology.replication(name, bucket.first_n());
+    let placement = topology.placement(loss.partition, n);
+    if !loss.replicas.contains(&placement.read_set().len()) {
+        return false;
+    }
+
+    let has_lost_data = |node: NodeId| {
+        let is_gone = topology.member(node).is_none_or(|member| member.role == Role::Lost);
+        loss.disks.contains(&node) || is_gone
+    };
+
+    // A quorum can depend on the site from which it is counted, so try the site of each replica that has lost data.
+    for &replica in placement.read_set() {
+        if !has_lost_data(replica) {
+            continue;
+        }
+
+        let level = (LevelUse::Read, bucket.follower_quorum());
+        let quorum = Quorum::of(topology, &placement, level, site(topology, replica));
+        if quorum.is_met_by(has_lost_data) {
+            return true;
+        }
+    }
+
+    false
 }

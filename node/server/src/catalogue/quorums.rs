@@ -1,4 +1,8 @@
-//! Which replicas and quorums a bucket has. Whatever judges buckets asks here, and not the cluster's defaults or all members.
+//! Which replicas and quorums a bucket has at present.
+//!
+//! Each bucket can have its own N, R and W, and during a resize those in force differ from its properties. So code that
+//! evaluates buckets, such as the health checks and the rule for stopping a node, asks here. It must not assume the
+//! cluster's defaults, or that every member is a replica.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +15,7 @@ use crate::catalogue::buckets::Buckets;
 /// The replicas of a bucket's keys in one view, and what its requests need from them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Quorums {
-    /// The N in force. It follows the property `n` by a resize.
+    /// The N in force. It differs from the property `n` until a resize has finished.
     pub n: Replication,
     /// R of a read that does not set it.
     pub r: ConsistencyLevel,
@@ -29,7 +33,7 @@ impl Quorums {
         view.placement_of(partition, self.n)
     }
 
-    /// The regions in which reads ask replicas, in the order of their places. Empty in a cluster without regions.
+    /// The regions with replicas that serve reads, in the order of their replica slots. Empty without regions.
     pub fn regions(self, view: &View) -> Vec<&str> {
         let replicas = || view.partitions().all().flat_map(|partition| self.placement(view, partition).read_set());
         let mut regions = view.topology().regions();
@@ -39,11 +43,19 @@ impl Quorums {
 }
 
 impl Buckets {
-    /// See [`Bucket::is_lost`].
+    /// Whether a bucket refuses requests, because a recovery has given up most copies of some of its registers. See
+    /// [`Bucket::is_lost`].
     pub(crate) fn is_lost_in(&self, view: &View, bucket: &str) -> bool {
-        // The first test spares most requests the look-up of their bucket.
+        // Most clusters have never had a loss, and this spares their requests the lookup of the bucket.
         let topology = view.topology();
-        !topology.losses().is_empty() && self.get(bucket).is_lost(topology) && !mutant("serves lost registers")
+        if topology.losses().is_empty() {
+            return false;
+        }
+
+        if mutant("serves lost registers") {
+            return false;
+        }
+        self.get(bucket).is_lost(topology)
     }
 
     /// The name that stands for all buckets without an entry in the catalogue. No bucket has it.
@@ -61,18 +73,24 @@ impl Buckets {
         }
     }
 
-    /// The sorted names of the buckets that have an entry, by their replicas and quorums. [`OTHERS`](Self::OTHERS) is among them.
+    /// Groups the buckets that have an entry by their replicas and quorums. The names in each group are sorted, and one
+    /// group includes [`OTHERS`](Self::OTHERS).
     pub fn by_quorums(&self, view: &View) -> BTreeMap<Quorums, Vec<String>> {
-        let mut groups = BTreeMap::<_, Vec<_>>::new();
-        for name in [Self::OTHERS.into()].into_iter().chain(self.names()) {
+        let mut groups = BTreeMap::new();
+        groups.insert(self.quorums(view, Self::OTHERS), vec![Self::OTHERS.to_owned()]);
+
+        for name in self.names() {
             groups.entry(self.quorums(view, &name)).or_default().push(name);
         }
         groups
     }
 }
 
-/// A number is meant for the property `n`, so it becomes a word until a resize has reached that.
+/// The R or W to use in place of `level`.
+///
+/// A numeric level is meant for the bucket's property `n`. While a resize has yet to reach that N, the number is
+/// replaced by the named level that means the same for any N, such as `quorum`.
 pub(crate) fn level_in_force(view: &View, name: &str, bucket: &Bucket, level: ConsistencyLevel) -> ConsistencyLevel {
-    let is_behind = view.replication(name, bucket.first_n()) != bucket.n.into();
-    if is_behind { level.for_any_n(bucket.n) } else { level }
+    let awaits_resize = view.replication(name, bucket.first_n()) != bucket.n.into();
+    if awaits_resize { level.for_any_n(bucket.n) } else { level }
 }

@@ -1,4 +1,8 @@
-//! Warns of access tokens that are in use although they expire soon.
+//! Warns of access tokens that are in use although they expire soon, or have expired.
+//!
+//! Each node notes when it last saw each token, and reports the urgent ones as problems in its status. A token is
+//! urgent if it was used during its *warning period*, the last part of its life, and that use is recent. So a token
+//! that is replaced in time causes no warning, and a warning ends once the token's clients have another one.
 
 use std::sync::atomic::Ordering;
 
@@ -6,20 +10,21 @@ use super::{AccessTokens, Sender};
 use crate::problem::Problem;
 
 const DAY_S: u64 = 86_400;
-/// The warning begins this long before the expiry at most.
+/// The longest warning period.
 const WARNING_S_MAX: u64 = 14 * DAY_S;
-/// It covers only the last quarter of a TTL, or short tokens that are rotated in time would raise it all day.
-const TTL_SHARE: u64 = 4;
-/// A token counts as in use for the length of its warning, but within these bounds.
+/// The warning period is at most a quarter of the token's life. Otherwise short-lived tokens would cause warnings all
+/// day, even if they are rotated in time.
+const WARNING_DIVISOR: u64 = 4;
+/// After a request, a token counts as in use for as long as its warning period, but within these bounds.
 const IN_USE_S_MIN: u64 = 300;
 const IN_USE_S_MAX: u64 = DAY_S;
 /// Number of tokens that a node names at a time.
 const NAMED_MAX: usize = 5;
 
 impl Sender {
-    /// A request counts also if it is refused because the token has expired.
+    /// Records that a request has presented this token, even if it is then refused because the token has expired.
     pub(super) fn note_use(&self, now_s: u64) {
-        // Most requests only read, so that the workers do not contend for this word.
+        // The time is written at most once a second, so that the workers do not contend for its cache line.
         if self.used_s.load(Ordering::Relaxed) != now_s {
             self.used_s.store(now_s, Ordering::Relaxed);
         }
@@ -27,19 +32,33 @@ impl Sender {
 
     /// When the token expires, if that deserves a warning.
     fn urgent_expiry_s(&self, now_s: u64) -> Option<u64> {
-        let (expires_s, used_s) = (self.grant.expires_s?, self.used_s.load(Ordering::Relaxed));
-        let warning_s = WARNING_S_MAX.min(expires_s.saturating_sub(self.grant.created_s) / TTL_SHARE);
-        let is_in_use = now_s.saturating_sub(used_s) <= warning_s.clamp(IN_USE_S_MIN, IN_USE_S_MAX);
-        (is_in_use && used_s >= expires_s - warning_s).then_some(expires_s)
+        let expires_s = self.grant.expires_s?;
+        let used_s = self.used_s.load(Ordering::Relaxed);
+
+        let life_s = expires_s.saturating_sub(self.grant.created_s);
+        let warning_s = WARNING_S_MAX.min(life_s / WARNING_DIVISOR);
+        let was_used_near_expiry = used_s >= expires_s - warning_s;
+
+        let idle_s = now_s.saturating_sub(used_s);
+        let is_in_use = idle_s <= warning_s.clamp(IN_USE_S_MIN, IN_USE_S_MAX);
+
+        if was_used_near_expiry && is_in_use { Some(expires_s) } else { None }
     }
 }
 
 impl AccessTokens {
-    /// The tokens that expire first.
+    /// The warnings for the few urgent tokens that expire first.
     pub(crate) fn expiring(&self, now_s: u64) -> Vec<Problem> {
         let known = self.known.load();
-        let mut urgent = Vec::from_iter(known.values().filter_map(|it| Some((it.urgent_expiry_s(now_s)?, &it.name))));
+
+        let mut urgent = Vec::new();
+        for sender in known.values() {
+            if let Some(expires_s) = sender.urgent_expiry_s(now_s) {
+                urgent.push((expires_s, &sender.name));
+            }
+        }
         urgent.sort();
+
         urgent.into_iter().take(NAMED_MAX).filter_map(|(expires_s, name)| problem(name, expires_s, now_s)).collect()
     }
 }

@@ -1,56 +1,100 @@
-//! The catalogue remembers which tokens have ended, so that a node can tell a token that it has not heard of from one that
-//! has come back with old disks (G25).
+//! Keeps a revoked access token from coming back when the voters are restored from old disks (G25).
+//!
+//! 1. An operator revokes a token, and every node removes it.
+//! 2. Most voters are restored from disks that are older than the revocation, and go on deciding from there.
+//! 3. A node learns their entries, and finds a token that it does not have. It may be new, or the revoked one.
+//!
+//! To tell the two cases apart, the catalogue lists the tokens that have *ended*, by being revoked or replaced. If the
+//! node's own entries list an end that the voters' entries do not, the node revokes that token again.
 
 use rondo_gossip::catalogue::{Entries, Writes};
 
-use super::{REVOKED, REVOKED_MAX, Stored, tokens_in};
+use super::{REVOKED, REVOKED_MAX, TokenEntry, tokens_in};
 
-/// The entry with the beginnings of the hashes of tokens that were revoked or replaced, newest first. A token that was made
-/// valid again stays in it, and is added once more when it ends again.
+/// The name of the entry that lists the short hashes of the tokens that have ended, newest first. A token that is made
+/// valid again stays in the list, and is added once more when it ends again.
 pub(super) const ENDED: &str = "tokens:ended";
-/// The number of hashes that it keeps.
+/// The number of hashes that the list of ended tokens keeps.
 pub(crate) const ENDED_MAX: usize = 256;
 
-/// Adds a note of the tokens that these writes end.
+/// If these writes end any tokens, adds a write that puts those tokens on the list.
 pub(crate) fn note(entries: &dyn Entries, writes: &mut Writes) {
-    let ends = |(name, new): &(String, Option<String>)| {
-        short_hash(entries.value(name)?).filter(|old| new.as_deref().and_then(short_hash).as_ref() != Some(old))
-    };
-    let ended = Vec::from_iter(writes.iter().filter_map(ends));
-    if !ended.is_empty() {
-        let all = Vec::from_iter(ended.iter().map(String::as_str).chain(listed(entries, ENDED)).take(ENDED_MAX));
-        writes.push((ENDED.into(), Some(all.join(" "))));
+    let mut ended = Vec::new();
+    for (name, new_text) in writes.iter() {
+        let Some(old_hash) = entries.value(name).and_then(short_hash) else { continue };
+
+        // A token that keeps its hash, and only gets another grant, has not ended.
+        let new_hash = new_text.as_deref().and_then(short_hash);
+        if new_hash.as_ref() != Some(&old_hash) {
+            ended.push(old_hash);
+        }
     }
+    if ended.is_empty() {
+        return;
+    }
+
+    let mut hashes = Vec::from_iter(ended.iter().map(String::as_str));
+    hashes.extend(listed(entries, ENDED));
+    hashes.truncate(ENDED_MAX);
+    writes.push((ENDED.into(), Some(hashes.join(" "))));
 }
 
-/// The writes that repeat the revocations of `before` which `after` lacks.
+/// The writes that repeat the revocations which `before` has and `after` lacks.
 pub(crate) fn lost(before: &dyn Entries, after: &dyn Entries) -> Writes {
-    let [known, kept] = [before, after].map(|entries| listed(entries, ENDED));
-    let is_back = |hash: String| {
-        let times = |ended: &[&str]| ended.iter().filter(|it| **it == hash).count();
-        times(&known) > times(&kept) && !tokens_in(before).any(|(_, entry)| short_hash(entry).as_ref() == Some(&hash))
-    };
-    let back = tokens_in(after).filter(|(_, entry)| short_hash(entry).is_some_and(is_back));
-    let mut writes = back.map(|(name, _)| (name.into(), None)).collect();
+    let ended_before = listed(before, ENDED);
+    let ended_after = listed(after, ENDED);
+
+    let mut writes = Writes::new();
+    for (name, text) in tokens_in(after) {
+        let Some(hash) = short_hash(text) else { continue };
+
+        // A token can end several times, so the ends are counted. One that was made valid again since stays valid.
+        let has_forgotten_end = count_of(&hash, &ended_before) > count_of(&hash, &ended_after);
+        if has_forgotten_end && !is_valid_in(before, &hash) {
+            writes.push((name.into(), None));
+        }
+    }
     note(after, &mut writes);
-    writes.extend(lost_of_declared(before, after).map(|all| (REVOKED.into(), Some(all))));
+
+    if let Some(hashes) = merged_revoked_list(before, after) {
+        writes.push((REVOKED.into(), Some(hashes)));
+    }
     writes
 }
 
-/// The declared tokens that either side refuses to set again, if `after` lacks some and has room for them.
-fn lost_of_declared(before: &dyn Entries, after: &dyn Entries) -> Option<String> {
+/// Merges the two lists of revoked tokens that clients may not set again. `None` if the list in `after` is complete, or
+/// has no room for more.
+fn merged_revoked_list(before: &dyn Entries, after: &dyn Entries) -> Option<String> {
     let kept = listed(after, REVOKED);
-    let missing = listed(before, REVOKED).into_iter().filter(|hash| !kept.contains(hash));
-    let all = Vec::from_iter(kept.iter().copied().chain(missing).take(REVOKED_MAX));
-    (all != kept).then(|| all.join(" "))
+
+    let mut merged = kept.clone();
+    for hash in listed(before, REVOKED) {
+        if !kept.contains(&hash) {
+            merged.push(hash);
+        }
+    }
+    merged.truncate(REVOKED_MAX);
+
+    if merged == kept { None } else { Some(merged.join(" ")) }
 }
 
+/// Whether these entries have a token with this short hash.
+fn is_valid_in(entries: &dyn Entries, hash: &str) -> bool {
+    tokens_in(entries).any(|(_, text)| short_hash(text).as_deref() == Some(hash))
+}
+
+fn count_of(hash: &str, list: &[&str]) -> usize {
+    list.iter().filter(|listed| **listed == hash).count()
+}
+
+/// The short hashes in the list with this name.
 fn listed<'a>(entries: &'a dyn Entries, name: &str) -> Vec<&'a str> {
     entries.value(name).unwrap_or_default().split_whitespace().collect()
 }
 
-fn short_hash(entry: &str) -> Option<String> {
-    serde_json::from_str::<Stored>(entry).ok()?.hash.get(..16).map(String::from)
+/// The beginning of the hash in the text of a token's entry. `None` for any other entry.
+fn short_hash(text: &str) -> Option<String> {
+    TokenEntry::parse(text)?.short_hash()
 }
 
 #[cfg(test)]

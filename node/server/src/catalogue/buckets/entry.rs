@@ -1,0 +1,99 @@
+//! Converts between a bucket's properties and the text of its entry in the catalogue.
+//!
+//! An entry is one JSON object, with the properties that clients have set and the fields of the [`BucketState`]. It
+//! leaves out N, R, W and `strict` where they follow the defaults, so that a change of the defaults rewrites no entry.
+//!
+//! There is also an older form, which has every property. Release 0.3.0 wrote it, and so does any node that still uses
+//! the gossiped registry. The field [`BEGAN_WITH_DEFAULT`] tells the two forms apart.
+
+use rondo_coordinator::{Bucket, BucketState};
+use rondo_gossip::Entry;
+use rondo_gossip::catalogue::Entries;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::catalogue::defaults::{Defaults, has_a_number};
+
+/// The field of an entry that says whether the bucket began with the default N. Entries in the older form lack it.
+const BEGAN_WITH_DEFAULT: &str = "began_with_default";
+
+/// Parses the entry of a bucket, and fills in the defaults. `None` if this release cannot read it.
+pub(crate) fn read_entry(text: &str, defaults: &Defaults) -> Option<Bucket> {
+    let mut fields: Map<_, _> = serde_json::from_str(text).ok()?;
+    let mut state = BucketState::deserialize(&fields).ok()?;
+    let began_with_default = fields.get(BEGAN_WITH_DEFAULT).and_then(Value::as_bool);
+
+    // This also drops the properties of a later release, so that the known ones still apply during an upgrade.
+    fields.retain(|name, _| Bucket::FIELDS.contains(&&**name));
+    let at_bootstrap = defaults.at_bootstrap();
+    let bucket = at_bootstrap.changed(&fields).ok()?;
+
+    state.has_properties = !fields.is_empty();
+    state.has_own_strict = bucket.strict.is_some();
+
+    match began_with_default {
+        Some(began_with_default) => {
+            state.has_own_n = fields.contains_key("n");
+            state.has_own_levels = fields.contains_key("r");
+            state.first_default = if began_with_default { Some(at_bootstrap.n) } else { None };
+        }
+        None => infer_from_older_form(&mut state, &bucket, &at_bootstrap),
+    }
+
+    // The bucket began with the default N, but has stopped following it, and the default has changed. Marking it as
+    // resized makes the topology name it, so that it is not resized together with the default.
+    if state.has_own_n && defaults.was_resized() && state.resized_from.is_none() {
+        state.resized_from = state.first_default;
+    }
+
+    Some(defaults.applied_to(Bucket { state, ..bucket }))
+}
+
+/// Works out which values are a bucket's own, for an entry that has every property. The defaults could not change when
+/// it was written, so a value was set if it differs from the one `at_bootstrap`.
+fn infer_from_older_form(state: &mut BucketState, bucket: &Bucket, at_bootstrap: &Bucket) {
+    let needs_own_n = bucket.is_linearizable() || has_a_number(bucket);
+    state.has_own_n = bucket.n != at_bootstrap.n || needs_own_n;
+    state.has_own_levels = bucket.r != at_bootstrap.r || bucket.w != at_bootstrap.w;
+
+    let first_n = state.resized_from.unwrap_or(bucket.n);
+    let began_with_default = first_n == at_bootstrap.n && !bucket.is_linearizable();
+    state.first_default = if began_with_default { Some(at_bootstrap.n) } else { None };
+}
+
+/// The fields with which to store a bucket in these entries. If there are none, the bucket needs no entry.
+pub(crate) fn entry_fields(bucket: &Bucket, entries: &dyn Entries) -> Map<String, Value> {
+    let state = &bucket.state;
+
+    let mut fields = Map::new();
+    if state.has_properties {
+        fields.extend(json_fields(bucket));
+    }
+    fields.extend(json_fields(state));
+
+    // The registry gets the older form. Every release that has a catalogue can read the newer one.
+    if !entries.are_decided() || fields.is_empty() {
+        return fields;
+    }
+
+    fields.retain(|name, _| match name.as_str() {
+        "n" => state.has_own_n,
+        "r" | "w" => state.has_own_levels,
+        "strict" => state.has_own_strict,
+        _ => true,
+    });
+    fields.insert(BEGAN_WITH_DEFAULT.into(), state.first_default.is_some().into());
+    fields
+}
+
+/// The fields of one part of an entry: the properties, or the state.
+fn json_fields(part: &impl Serialize) -> Map<String, Value> {
+    serde_json::to_value(part).and_then(Map::deserialize).expect("invariant: both parts are JSON objects")
+}
+
+/// Whether an entry of the registry describes a linearizable bucket.
+pub(crate) fn is_linearizable(entry: &Entry) -> bool {
+    let Some(text) = &entry.value else { return false };
+    let bucket = read_entry(text, &Defaults::bootstrapped(Bucket::default()));
+    bucket.is_some_and(|bucket| bucket.is_linearizable())
+}

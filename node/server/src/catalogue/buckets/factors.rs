@@ -1,0 +1,159 @@
+//! Works out the replication factors (N) that buckets have in force, for repair, the store and the topology.
+//!
+//! A bucket's property `n` is only the N that it is to have. The N in force comes from two sources:
+//!
+//! - The catalogue has the bucket's *first N*, with which it began. That is a number of its own, or the default N.
+//! - If `n` has changed since the bucket got data, the topology moves that data in a *resize*. From then on the
+//!   topology names the bucket, and has its N. The default N is resized in the same way, under the empty name.
+//!
+//! Most buckets simply have the default N. So the functions here only go through the *unusual* ones, a small subset.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
+
+use rondo_ring::topology::Facts;
+use rondo_ring::{FirstN, Replication, ReplicationFactor, Topology};
+use rondo_storage::store::Store;
+use xxhash_rust::xxh3::Xxh3;
+
+use super::{BucketMap, Buckets};
+
+impl Buckets {
+    /// The N with which a bucket began. See [`Bucket::first_n`](rondo_coordinator::Bucket::first_n).
+    pub(crate) fn first_n(&self, name: &str) -> FirstN {
+        match self.unusual.load().get(name) {
+            Some(bucket) => bucket.first_n(),
+            None => self.defaults.load().bucket().first_n(),
+        }
+    }
+
+    /// The N of each bucket that may have one of its own, and under the empty name the N of all others. During a resize
+    /// it is the old N, because only the old replicas have all writes.
+    pub(crate) fn factors(&self) -> BTreeMap<String, u8> {
+        self.factors_with(&self.unusual.load())
+    }
+
+    /// Like [`factors`](Self::factors), for unusual buckets that need not be in force yet.
+    pub(super) fn factors_with(&self, unusual: &BucketMap) -> BTreeMap<String, u8> {
+        let topology = self.topology.load();
+        let mut factors = BTreeMap::new();
+
+        for (name, first) in self.first_factors(unusual) {
+            let n = match &*topology {
+                Some(topology) => topology.filled(topology.replication(name, first)),
+                None => first.n(),
+            };
+            factors.insert(name.into(), n.get());
+        }
+
+        if let Some(topology) = &*topology {
+            for (name, replication) in topology.resized_buckets() {
+                factors.insert(name.into(), topology.filled(replication).get());
+            }
+        }
+
+        factors
+    }
+
+    /// The first N of each of these buckets, and under the empty name the first N of all others.
+    fn first_factors<'a>(&self, unusual: &'a BucketMap) -> impl Iterator<Item = (&'a str, FirstN)> + use<'a> {
+        let own = unusual.iter().map(|(name, bucket)| (&**name, bucket.first_n()));
+        own.chain([(Topology::DEFAULTS, self.defaults().first_n())])
+    }
+
+    /// A hash of the [`factors`](Self::factors). It changes with the N of any bucket, and is equal on nodes that have
+    /// the same properties. Anti-entropy uses it to check that two nodes agree on where keys belong.
+    pub(crate) fn replication(&self) -> u64 {
+        self.factors_hash.load(Ordering::Acquire)
+    }
+
+    /// Updates the hash that [`replication`](Self::replication) returns.
+    pub(super) fn hash_factors(&self, factors: &BTreeMap<String, u8>) {
+        let mut hasher = Xxh3::new();
+        for (name, n) in factors {
+            hasher.update(name.as_bytes());
+            hasher.update(&[0, *n]);
+        }
+        self.factors_hash.store(hasher.digest(), Ordering::Release);
+    }
+
+    /// The values of N that linearizable buckets have.
+    pub(crate) fn register_factors(&self) -> BTreeSet<ReplicationFactor> {
+        self.unusual.load().values().filter(|bucket| bucket.is_linearizable()).map(|bucket| bucket.n).collect()
+    }
+
+    /// Every N that some bucket has. A bucket that is being resized counts with both its old and its new N.
+    pub fn in_force(&self) -> BTreeSet<ReplicationFactor> {
+        let topology = self.topology.load();
+        let mut factors = self.never_resized();
+
+        if let Some(topology) = &*topology {
+            for (_, replication) in topology.resized_buckets() {
+                factors.insert(replication.before);
+                factors.insert(replication.after);
+            }
+        }
+
+        factors
+    }
+
+    /// Every N of the buckets that were never resized.
+    pub(crate) fn never_resized(&self) -> BTreeSet<ReplicationFactor> {
+        let unusual = self.unusual.load();
+        let topology = self.topology.load();
+
+        let mut factors = BTreeSet::new();
+        for (name, first) in self.first_factors(&unusual) {
+            let was_resized = topology.as_ref().is_some_and(|topology| topology.resize_of(name, first).is_some());
+            if !was_resized {
+                factors.insert(first.n());
+            }
+        }
+        factors
+    }
+
+    /// The largest N in force.
+    pub(crate) fn n_max(&self) -> ReplicationFactor {
+        self.in_force().pop_last().expect("invariant: there is a default")
+    }
+
+    /// The smallest N in force.
+    pub(crate) fn n_min(&self) -> ReplicationFactor {
+        self.in_force().pop_first().expect("invariant: there is a default")
+    }
+
+    /// Adds the buckets that may need a resize to the `facts` from which the next topology is computed. Each is added
+    /// with its first N and the N that it is to have.
+    pub(crate) fn add_wanted(&self, topology: &Topology, facts: &mut Facts) {
+        let by_name = self.by_name.load();
+        let unusual = self.unusual.load();
+        let was_default_resized = self.chosen().was_resized();
+
+        // These are the buckets that the catalogue marks for a resize, and those that the topology has resized before.
+        // A bucket of which this node has not heard is left as it is.
+        let marked = unusual.iter().filter(|(_, bucket)| bucket.state.resized_from.is_some()).map(|(name, _)| &**name);
+        let resized = topology.resized_buckets().map(|(name, _)| name).filter(|name| by_name.contains_key(*name));
+
+        for name in marked.chain(resized) {
+            let bucket = self.get(name);
+            facts.factors.insert(name.into(), Replication { before: bucket.first_n().n(), after: bucket.n });
+            if was_default_resized && bucket.state.first_default.is_some() {
+                facts.began_with_default.insert(name.into());
+            }
+        }
+
+        if was_default_resized {
+            let defaults = self.defaults();
+            let wanted = Replication { before: defaults.first_n().n(), after: defaults.n };
+            facts.factors.insert(Topology::DEFAULTS.into(), wanted);
+        }
+    }
+}
+
+/// Tells the store the N of each bucket. With a higher N, this node may be a replica of more keys than before.
+pub(crate) fn follow_replication(store: &Store, factors: &BTreeMap<String, u8>) {
+    if let Err(error) = store.stability().follow_replication(factors) {
+        tracing::warn!(%error, "could not record the replication factors of the buckets; they will be recorded after \
+            the next start");
+    }
+}
