@@ -1,12 +1,24 @@
-//! Gives a bucket with data another kind, or a linearizable one another N (docs/decisions/0120-converting-a-bucket.md).
+//! Converts a bucket that has data to another kind, or a linearizable bucket to another N
+//! (docs/decisions/0120-converting-a-bucket.md).
 //!
-//! One node closes the bucket, copies its values to a staging bucket, begins the next generation as for an empty bucket, and
-//! writes the values back. The catalogue has the step, so any node can take over.
+//! Plain values, documents and registers are stored differently, so every key has to be written anew. One node, the
+//! *runner*, does that in four steps. The bucket is *closed* to clients during the first three.
 //!
-//! - `rules.rs` has the edits of the catalogue, without I/O.
-//! - `runner.rs` takes the steps, and `worker.rs` decides which node does that.
+//! 1. *Draining*: the members finish the writes and transactions that are under way.
+//! 2. *Copying*: the bucket is fenced, and its keys are copied to a temporary *staging bucket*.
+//! 3. *Filling*: the bucket begins its next generation, which drops the old rows, and the keys are written back.
+//! 4. *Cleaning*: the bucket is open again, and the staging bucket is deleted.
+//!
+//! The step is recorded in the bucket's entry in the catalogue, so another node can take over if the runner fails. It
+//! undoes a conversion in the first two steps, and resumes one in the last two.
+//!
+//! This file has the operator's entry points: planning, beginning and cancelling a conversion, and its status.
+//!
+//! - `rules.rs` computes the edits of the catalogue, without I/O.
+//! - `runner.rs` takes the steps, and `worker.rs` decides which node is the runner.
 //! - `members.rs` makes sure that every member has stopped writing.
-//! - `source.rs` reads and checks the old values, `staging.rs` keeps them, and `item.rs` writes them back.
+//! - `source.rs` reads and checks the old values, and `deleted.rs` finds the deleted keys.
+//! - `staging.rs` keeps the copy, and `item.rs` writes a key back. `retry.rs` retries all these requests.
 //! - `replicas.rs` says where the converted bucket is stored.
 
 mod deleted;
@@ -38,6 +50,7 @@ use crate::observe::forecast::SpaceCheck;
 use crate::observe::health::is_serving;
 use crate::service::Service;
 use crate::service::deletes::RangeDelete;
+use rules::BucketEntry;
 use source::Source;
 
 /// After this time, a request for a plan is answered with the keys that it has checked so far.
@@ -46,17 +59,21 @@ const PLAN_TIME: Duration = Duration::from_secs(1);
 const NAMED_KEYS_MAX: usize = 20;
 /// The most buckets whose last failure a node remembers.
 const FAILURES_MAX: usize = 100;
+/// The extra space that a conversion needs, in multiples of the bucket's size.
+///
 /// A disk holds the staging bucket and the new rows before it has freed the old ones.
 const COPIES_ON_DISK: u64 = 2;
 
-/// What an operator has asked for. Only the first steps need it, and those are undone if this node stops.
+/// What an operator has asked for. It is kept only in the memory of the node that received the request. That is enough,
+/// because only the first two steps need it, and they are undone if this node stops.
 #[derive(Clone, Debug)]
 struct Order {
+    /// The properties to change.
     fields: Map<String, Value>,
     space: SpaceCheck,
 }
 
-/// What this node knows of conversions beside the catalogue.
+/// What this node knows of conversions that is not in the catalogue.
 #[derive(Debug, Default)]
 pub(crate) struct Conversions {
     /// The orders that the worker has yet to take, by the id of their conversion.
@@ -75,12 +92,12 @@ impl Conversions {
     }
 }
 
-/// How far a cancellation may go.
+/// Whether cancelling a conversion may lose keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cancellation {
-    /// It is refused once the bucket has its new kind.
+    /// The cancellation is refused once the bucket has its new kind.
     Harmless,
-    /// It then opens the bucket without the keys that are not written back yet.
+    /// If the bucket has its new kind, it is opened without the keys that have not been written back yet.
     AcceptingLoss,
 }
 
@@ -88,10 +105,12 @@ impl Service {
     /// Whether a conversion keeps clients out of this bucket.
     pub fn is_converting(&self, name: &str) -> bool {
         let step = self.driver.local.store().buckets().rule_of(name).conversion;
-        step.is_some_and(|step| step != ConversionStep::Cleaning) || Conversion::is_staging_bucket(name)
+        let is_closed = step.is_some_and(|step| step != ConversionStep::Cleaning);
+        is_closed || Conversion::is_staging_bucket(name)
     }
 
-    /// Says what a conversion would do, and checks some of the keys that follow `after`. Changes nothing.
+    /// Says what a conversion would do, and checks that the new kind can hold the keys that follow `after`. Changes
+    /// nothing. It checks keys for about a second, and the caller continues from the plan's `next`.
     pub async fn plan_conversion(
         &self,
         name: &str,
@@ -102,6 +121,7 @@ impl Service {
         let before = self.bucket(name);
         let wanted = rules::wanted(name, &before, fields, &self.buckets().chosen())?;
         let view = self.view().ok_or(BucketError::NotServing)?;
+
         let mut plan = ConversionPlan {
             needed: rules::is_needed(&before, &wanted),
             from: described(&before),
@@ -115,17 +135,20 @@ impl Service {
             return Ok(plan);
         }
 
+        // The space is checked only in the first request of a plan.
         let space = if after.is_none() { space } else { SpaceCheck::Ignore };
         self.check_cluster(name, &wanted, space).await?;
 
         let closed_us = self.driver.local.store().clock().now_us();
         let source = Source { driver: self.driver.clone(), name: name.into(), before, wanted, closed_us };
         let until = self.now() + PLAN_TIME;
+
         plan.next = after;
         loop {
             let checked = source.check_page(plan.next.take()).await;
             let checked =
                 checked.map_err(|why| BucketError::ConversionImpeded(format!("{why}; nothing was changed")))?;
+
             plan.keys += checked.keys;
             plan.bytes += checked.bytes;
             plan.refused_keys += checked.refused.len() as u64;
@@ -139,14 +162,15 @@ impl Service {
         }
     }
 
-    /// Begins a conversion, unless the bucket is as wanted. It goes on in the background.
+    /// Begins a conversion, unless the bucket already has the wanted kind and N. It continues in the background.
     pub async fn begin_conversion(
         &self,
         name: &str,
         fields: Map<String, Value>,
         space: SpaceCheck,
     ) -> Result<(), BucketError> {
-        let (before, defaults) = (self.bucket(name), self.buckets().chosen());
+        let before = self.bucket(name);
+        let defaults = self.buckets().chosen();
         let wanted = rules::wanted(name, &before, &fields, &defaults)?;
         if !rules::is_needed(&before, &wanted) {
             return Ok(());
@@ -154,20 +178,25 @@ impl Service {
         self.check_cluster(name, &wanted, space).await?;
 
         let conversion = Conversion::new(rondo_host::random(), self.shared.node);
-        let (shared, name) = (self.shared.clone(), name.to_owned());
+        let shared = self.shared.clone();
+        let name = name.to_owned();
         shared.conversions.failures.lock().remove(&name);
+
+        // The order must be there before the edit, because the worker looks for it as soon as it sees the conversion.
         shared.conversions.orders.lock().insert(conversion.id, Order { fields: fields.clone(), space });
 
-        // In a task of its own, so that a client that disconnects leaves no order.
+        // The edit runs in a task of its own, so that a client that disconnects leaves no unused order behind.
         let beginning = rondo_host::spawn(async move {
-            let edit = shared.membership.edit(move |entries, writes| {
-                rules::Entry::read(&name, &defaults, entries).begin(conversion, &fields, writes)
+            let editing = shared.membership.edit(move |entries, writes| {
+                BucketEntry::read(&name, &defaults, entries).begin(conversion, &fields, writes)
             });
-            let has_begun = edit.await.map(|(has_begun, _)| has_begun);
-            if !matches!(has_begun, Ok(true)) {
+            let result = editing.await;
+
+            let has_begun = matches!(result, Ok((true, _)));
+            if !has_begun {
                 shared.conversions.orders.lock().remove(&conversion.id);
             }
-            has_begun.map(drop)
+            result.map(drop)
         });
         beginning.await.map_err(|_| BucketError::Storage("shutting down".into()))?
     }
@@ -179,18 +208,21 @@ impl Service {
         cancellation: Cancellation,
         by: String,
     ) -> Result<(), BucketError> {
-        let (bucket, defaults, now_us) = (name.to_owned(), self.buckets().chosen(), self.wall_us());
-        let edit = self.shared.membership.edit(move |entries, writes| {
-            rules::Entry::read(&bucket, &defaults, entries).cancel(cancellation, now_us, writes)
+        let bucket = name.to_owned();
+        let defaults = self.buckets().chosen();
+        let now_us = self.wall_us();
+        let editing = self.shared.membership.edit(move |entries, writes| {
+            BucketEntry::read(&bucket, &defaults, entries).cancel(cancellation, now_us, writes)
         });
 
-        let (cancelled, _) = edit.await?;
-        let Some(step) = cancelled else { return Ok(()) };
+        let (cancelled_step, _) = editing.await?;
+        let Some(step) = cancelled_step else { return Ok(()) };
 
         let lost_keys = self.bucket(name).state.lost_keys;
         tracing::warn!(bucket = name, ?step, lost_keys, "an operator has cancelled the conversion");
         self.shared.conversions.note_failure(name, "an operator has cancelled it".into());
 
+        // Lost keys appear in the event history like a delete of many keys.
         if let Some(keys) = lost_keys {
             let range = "at most that many were lost when its conversion was cancelled".into();
             self.note_range_delete(RangeDelete { bucket: name.into(), range, keys, is_complete: true, by });
@@ -247,6 +279,7 @@ impl Service {
     }
 }
 
+/// The names of the members that do not serve requests, apart from those that were declared lost.
 fn absent_members(view: &Arc<View>) -> Vec<String> {
     let members = view.topology().members().iter().filter(|member| member.role != Role::Lost);
     members.filter(|member| !is_serving(view, member.id)).map(|member| member.name.clone()).collect()

@@ -1,4 +1,8 @@
-//! Goes through the deleted keys of a bucket that any member has.
+//! Finds the deleted keys of a bucket that is being converted.
+//!
+//! A deleted key may still have receipts, and the conversion must copy them. Otherwise the retry of an old PUT could
+//! bring the value back. No listing shows deleted keys, so the conversion asks every member for its own, a page at a
+//! time, and merges the pages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,11 +14,13 @@ use super::members::{self, Answer, Question};
 use crate::control::PeerControl;
 use crate::request::drive::Driver;
 
-/// All members are asked for the same range of rows, so a key comes once however many replicas have it.
+/// The position in a walk through the deleted keys. All members are asked for the same range of rows, so each key is
+/// returned once, however many replicas have it.
 pub(super) struct DeletedKeysWalk {
     bucket: String,
     /// When the bucket closed, in µs since 1970.
     closed_us: u64,
+    /// The row up to which all keys have been returned. `None` at the start.
     after: Option<Bytes>,
     is_complete: bool,
 }
@@ -24,7 +30,7 @@ impl DeletedKeysWalk {
         Self { bucket: bucket.into(), closed_us, after: None, is_complete: false }
     }
 
-    /// Returns the next keys, which may be none. `None` at the end.
+    /// Returns the next keys, or `None` at the end. The list can be empty although more keys follow.
     pub(super) async fn next_keys(
         &mut self,
         driver: &Driver,
@@ -36,6 +42,7 @@ impl DeletedKeysWalk {
 
         let question =
             Question::DeletedKeys { bucket: self.bucket.clone(), after: self.after.clone(), at_us: self.closed_us };
+
         let mut rows = BTreeSet::new();
         let mut page_ends = Vec::new();
         for (member, answer) in members::ask_all(driver, peers, &question).await? {
@@ -43,16 +50,21 @@ impl DeletedKeysWalk {
                 return Err(format!("{member} does not respond, or cannot read its disk"));
             };
             rows.extend(page.rows);
-            page_ends.extend(page.through);
+
+            // A member's last page has no end.
+            if let Some(end) = page.through {
+                page_ends.push(end);
+            }
         }
 
-        // The rows beyond the shortest page come again with the next pages.
+        // The rows are complete only as far as the page that ends first. Later rows come again with the next pages.
         self.after = page_ends.into_iter().min();
         match &self.after {
             Some(end) => rows.retain(|row| row <= end),
             None => self.is_complete = true,
         }
 
-        Ok(Some(rows.into_iter().filter_map(|row| Key::from_row(row).ok()).collect()))
+        let keys = rows.into_iter().filter_map(|row| Key::from_row(row).ok()).collect();
+        Ok(Some(keys))
     }
 }

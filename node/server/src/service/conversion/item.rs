@@ -1,4 +1,8 @@
-//! A key on its way from the old generation of a bucket to the new one.
+//! One key on its way through a conversion: the form in which the staging bucket stores it, and how it is written back.
+//!
+//! Writing back must be safe to repeat, because requests are retried, and because another node may take the conversion
+//! over while the old runner still writes. So all these writes have one reserved write id, and none of them replaces a
+//! version. A store accepts that id only during the step `Filling`, and no other id at that time.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -18,18 +22,20 @@ use super::retry::retrying;
 use crate::base::aside::aside;
 use crate::request::drive::Driver;
 
-/// What a conversion keeps of a key. A page of the staging bucket is a list of these, so this is a stored format (postcard).
+/// What a conversion keeps of a key. A page of the staging bucket is a list of items, so this is a stored format
+/// (postcard).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Item {
     key: String,
     /// `None` if the key was deleted or has expired.
-    value: Option<Value>,
-    /// The requests whose retries the key must refuse.
+    value: Option<ItemValue>,
+    /// The encoded ids of the key's recent receipts. The converted key refuses retries of these requests.
     requests: Bytes,
 }
 
+/// A value with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Value {
+struct ItemValue {
     bytes: Bytes,
     content_type: Bytes,
     content_encoding: Bytes,
@@ -41,7 +47,7 @@ struct Value {
 impl Item {
     pub(super) fn with_value(key: String, bytes: Bytes, version: &Sibling, requests: Bytes) -> Self {
         let Metadata { content_type, content_encoding, user, expires_us, .. } = version.metadata.clone();
-        let value = Value { bytes, content_type, content_encoding, user: user.into_vec(), expires_us };
+        let value = ItemValue { bytes, content_type, content_encoding, user: user.into_vec(), expires_us };
         Self { key, value: Some(value), requests }
     }
 
@@ -53,16 +59,26 @@ impl Item {
         self.value.is_some()
     }
 
-    /// Writes the key to its bucket. This can be repeated, and never replaces anything.
-    ///
-    /// A key without a value gets a tombstone if it has requests. Otherwise the retry of a PUT could bring a deleted value back.
+    /// Writes the key to the converted bucket, which has this name and these properties.
     pub(super) async fn write(&self, driver: &Arc<Driver>, name: &str, bucket: &Bucket) -> Result<(), Holdup> {
         let now_us = driver.local.store().clock().slowest_us();
         let mut change = match &self.value {
             Some(value) if !value.has_expired(now_us) => value.put(bucket, now_us).await?,
-            _ if self.requests.is_empty() || mutant("converts without the deleted keys") => return Ok(()),
-            _ => delete(bucket),
+            _ => {
+                if mutant("converts without the deleted keys") {
+                    return Ok(());
+                }
+
+                // A key without a value needs a tombstone only to hold its receipts. Without them, the retry of a PUT
+                // could bring the deleted value back.
+                if self.requests.is_empty() {
+                    return Ok(());
+                }
+                delete(bucket)
+            }
         };
+
+        // A conversion's write never replaces a version.
         change.blind = BlindPut::Sibling;
         change.conflict = bucket.conflict;
         change.metadata.write_id = Metadata::id_of_conversion(bucket.state.generation);
@@ -74,16 +90,20 @@ impl Item {
         }
 
         // With fewer than all replicas, a read with R=1 could get a 404 for a key that every replica had before.
-        let w = if mutant("fills a majority") { ConsistencyLevel::Quorum } else { ConsistencyLevel::All };
+        let mut w = ConsistencyLevel::All;
+        if mutant("fills a majority") {
+            w = ConsistencyLevel::Quorum;
+        }
         write(driver, &key, &change, w).await
     }
 }
 
-impl Value {
+impl ItemValue {
     fn has_expired(&self, now_us: u64) -> bool {
-        (1..=now_us).contains(&self.expires_us)
+        self.expires_us != 0 && self.expires_us <= now_us
     }
 
+    /// The change that stores this value in the converted bucket.
     async fn put(&self, bucket: &Bucket, now_us: u64) -> Result<Change, Holdup> {
         let mut metadata = Metadata {
             content_type: self.content_type.clone(),
@@ -100,18 +120,27 @@ impl Value {
             metadata.content_type = "application/json".into();
         }
 
-        // By the slowest clock, the longest TTL can seem too long. Only the fixed time counts.
-        let longest = Ttl::new(Ttl::SECONDS_MAX.into()).expect("invariant: the maximum is in range");
-        let expiration = Expiration::until(self.expires_us, now_us)
-            .unwrap_or(Expiration { ttl: longest, until_us: self.expires_us });
-        let ttl = (self.expires_us != 0).then_some(expiration);
-
+        let ttl = self.expiration(now_us);
         Ok(Change { metadata, ttl, edit, ..plain_change(Some(self.bytes.clone())) })
+    }
+
+    /// The expiration with which the value expires at the same time as before. `None` if it never expires.
+    fn expiration(&self, now_us: u64) -> Option<Expiration> {
+        if self.expires_us == 0 {
+            return None;
+        }
+
+        // `now_us` is from the slowest clock, by which a value with the longest TTL can seem to exceed that limit. The
+        // TTL can then be capped without harm, because only `until_us` decides when the value expires.
+        let longest = Ttl::new(Ttl::SECONDS_MAX.into()).expect("invariant: the maximum is in range");
+        let capped = Expiration { ttl: longest, until_us: self.expires_us };
+        Some(Expiration::until(self.expires_us, now_us).unwrap_or(capped))
     }
 }
 
+/// The change that stores a tombstone in the converted bucket.
 fn delete(bucket: &Bucket) -> Change {
-    let edit = bucket.holds_documents().then(|| Box::new(Edit::new(Action::Delete)));
+    let edit = if bucket.holds_documents() { Some(Box::new(Edit::new(Action::Delete))) } else { None };
     Change { edit, ..plain_change(None) }
 }
 
@@ -134,10 +163,14 @@ pub(super) fn plain_change(value: Option<Bytes>) -> Change {
     }
 }
 
-/// Writes a key of an eventual bucket. All attempts have the id of the change, or else the same random one.
+/// Writes a key of an eventual bucket, with retries.
 pub(super) async fn write(driver: &Arc<Driver>, key: &Key, change: &Change, w: ConsistencyLevel) -> Result<(), Holdup> {
-    let write_id =
-        NonZeroU64::new(change.metadata.write_id).unwrap_or_else(|| NonZeroU64::MIN | rondo_host::random() >> 1);
+    // All attempts share one id, so that replicas recognise a retry. It is random unless the change has one.
+    let write_id = match NonZeroU64::new(change.metadata.write_id) {
+        Some(write_id) => write_id,
+        None => NonZeroU64::MIN | (rondo_host::random() >> 1),
+    };
+
     retrying(driver, |view, deadline| async move {
         let mut change = change.clone();
         change.metadata.write_id = write_id.get();
@@ -161,7 +194,10 @@ pub(super) async fn write(driver: &Arc<Driver>, key: &Key, change: &Change, w: C
 /// Writes a register on the condition that it was never written.
 async fn create_register(driver: &Arc<Driver>, key: &Key, bucket: &Bucket, change: Change) -> Result<(), Holdup> {
     let write_id = NonZeroU64::new(change.metadata.write_id).expect("invariant: the id of a conversion has its mark");
+
+    // For a register, an empty context is the condition that the key has no version.
     let change = &Change { context: Some(CausalContext::default()), ..change };
+
     retrying(driver, |view, deadline| async move {
         let request = RegisterRequest {
             key: key.clone(),
@@ -173,8 +209,9 @@ async fn create_register(driver: &Arc<Driver>, key: &Key, bucket: &Bucket, chang
             deadline,
             origin: Origin::Client { write_id },
         };
+
         match driver.register(request, view, None).await.result {
-            // Only an earlier attempt can have written it.
+            // If the key exists, an earlier attempt has written it, because the bucket is closed to clients.
             Ok(_) | Err(Failure::ConditionFailed { .. }) => Ok(()),
             Err(failure) => Err(failure),
         }

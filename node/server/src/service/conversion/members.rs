@@ -1,4 +1,13 @@
-//! What a conversion asks all members: whether they can still change its bucket, which deleted keys they have, and whether they have space.
+//! The control message with which the runner of a conversion asks all members, and each member's response to it.
+//!
+//! A conversion may copy a bucket only when nothing can change it any more. So every member must confirm each of the
+//! first two steps:
+//!
+//! - *Draining*: it admits no new write, its earlier writes are done, and it has no intents of transactions.
+//! - *Copying*: it has fenced the bucket, its earlier writes are done, and it has delivered its hints.
+//!
+//! After that, a read of all replicas sees every acknowledged write. The same message also fetches a member's deleted
+//! keys, and asks whether its disk is full.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +27,10 @@ use crate::control::messages::SLOW_REQUEST_LIMIT;
 use crate::control::{ControlMessage, MalformedResponse, PeerControl};
 use crate::request::drive::Driver;
 
-/// How often a member looks whether its earlier writes are done, and the pause in between.
-const LOOKS_MAX: u32 = 500;
-const LOOK_PAUSE: Duration = Duration::from_millis(2);
+/// How many times a member checks whether its earlier writes are done, before it responds that it is behind.
+const POLLS_MAX: u32 = 500;
+/// The pause between those checks.
+const POLL_PAUSE: Duration = Duration::from_millis(2);
 /// The number of intents that are read at once.
 const INTENTS_AT_ONCE: usize = 1_000;
 
@@ -35,11 +45,11 @@ impl ControlMessage for ConversionMessage {
     type Response = Answer;
 }
 
-/// This is a wire format (postcard).
+/// The runner's request to a member. This is a wire format (postcard).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Question {
     Step(StepQuestion),
-    /// See [`deleted_keys`](rondo_storage::store::Buckets::deleted_keys).
+    /// Asks for a page of deleted keys. See [`deleted_keys`](rondo_storage::store::Buckets::deleted_keys).
     DeletedKeys {
         bucket: String,
         after: Option<Bytes>,
@@ -48,24 +58,25 @@ pub(crate) enum Question {
     IsDiskFull,
 }
 
-/// Asks whether a step is in force, and nothing is left of the one before.
+/// Asks whether a step is in force on a member, and whether the member has finished all earlier work on the bucket.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct StepQuestion {
     pub(super) bucket: String,
+    /// The id of the conversion.
     pub(super) id: u64,
     pub(super) step: ConversionStep,
 }
 
-/// The answer of a member. This is a wire format (postcard).
+/// The response of a member. This is a wire format (postcard).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Answer {
     /// It has yet to learn of the step, or to finish the writes from before.
     Behind,
-    /// It has intents that only the bucket's present registers can resolve.
+    /// It has intents of unfinished transactions, which could not be resolved once the bucket's registers are gone.
     HasIntents,
     /// It has hints for the bucket. They may be the only copies of sloppy writes.
     HasHints,
-    /// Nothing is left. This is the highest round that it has promised.
+    /// It confirms the step. This is the highest round that it has promised to any leader of registers.
     Ready(Round),
     /// The page that was asked for. `None` if its disk cannot be read.
     DeletedKeys(Option<DeletedKeys>),
@@ -73,7 +84,7 @@ pub(crate) enum Answer {
     IsDiskFull(bool),
 }
 
-/// This node's answer.
+/// Computes this node's response.
 pub(crate) async fn answer(driver: &Driver, question: Question) -> Answer {
     match question {
         Question::Step(question) => readiness(driver, question).await,
@@ -84,18 +95,24 @@ pub(crate) async fn answer(driver: &Driver, question: Question) -> Answer {
         }
         Question::IsDiskFull => {
             let store = driver.local.store().clone();
-            Answer::IsDiskFull(spawn_blocking(move || store.status().low_disk).await.unwrap_or(false))
+            let checking = spawn_blocking(move || store.status().low_disk);
+            Answer::IsDiskFull(checking.await.unwrap_or(false))
         }
     }
 }
 
+/// Confirms a step on this node, or says what is still missing.
 async fn readiness(driver: &Driver, question: StepQuestion) -> Answer {
     let conversion = driver.buckets.get(&question.bucket).state.conversion;
-    let is_in_force = conversion.is_some_and(|it| it.id == question.id && it.step == question.step);
-    let Some(view) = (driver.newest_view)().filter(|_| is_in_force) else { return Answer::Behind };
+    let is_in_force = conversion.is_some_and(|known| known.id == question.id && known.step == question.step);
+
+    let Some(view) = (driver.newest_view)() else { return Answer::Behind };
+    if !is_in_force {
+        return Answer::Behind;
+    }
 
     let store = driver.local.store().clone();
-    if !earlier_writes_end(&store).await {
+    if !wait_for_earlier_writes(&store).await {
         return Answer::Behind;
     }
 
@@ -110,7 +127,7 @@ async fn readiness(driver: &Driver, question: StepQuestion) -> Answer {
     examining.await.unwrap_or(Answer::Behind)
 }
 
-/// Asks every member once. Returns the name and the answer of each.
+/// Asks every member that is not lost, including this node. Returns each one's name and its response, if there was one.
 pub(super) async fn ask_all(
     driver: &Driver,
     peers: &Arc<PeerControl>,
@@ -120,27 +137,31 @@ pub(super) async fn ask_all(
     let members = view.topology().members().iter().filter(|member| member.role != Role::Lost);
     let others = members.map(|member| member.id).filter(|node| *node != view.this());
 
-    let asked = peers.ask_each(others, |peers, node| {
+    let requests = peers.ask_each(others, |peers, node| {
         let question = question.clone();
         async move { (node, peers.send::<ConversionMessage>(node, &question).await) }
     });
     let own = answer(driver, question.clone()).await;
 
-    let mut answers: Vec<(NodeId, Option<Answer>)> = vec![(view.this(), Some(own))];
-    answers.extend(asked.join_all().await);
-    answers.sort_by_key(|(node, _)| *node);
-    Ok(answers.into_iter().map(|(node, answer)| (name_of(&view, node), answer)).collect())
+    let mut responses: Vec<(NodeId, Option<Answer>)> = vec![(view.this(), Some(own))];
+    responses.extend(requests.join_all().await);
+    responses.sort_by_key(|(node, _)| *node);
+
+    Ok(responses.into_iter().map(|(node, response)| (name_of(&view, node), response)).collect())
 }
 
-/// Returns the highest round if every member is ready for the step, or else what one lacks.
+/// Asks all members to confirm a step. If they do, returns the highest round that any has promised. Otherwise the error
+/// names the first member that does not, and says why.
 pub(super) async fn are_ready(
     driver: &Driver,
     peers: &Arc<PeerControl>,
     question: &StepQuestion,
 ) -> Result<Round, String> {
+    let responses = ask_all(driver, peers, &Question::Step(question.clone())).await?;
+
     let mut highest = Round::default();
-    for (member, answer) in ask_all(driver, peers, &Question::Step(question.clone())).await? {
-        let lack = match answer {
+    for (member, response) in responses {
+        let lack = match response {
             Some(Answer::Ready(round)) => {
                 highest = highest.max(round);
                 continue;
@@ -155,37 +176,47 @@ pub(super) async fn are_ready(
     Ok(highest)
 }
 
-/// The name of a member whose disk is full. To a request, such a member only seems not to respond.
+/// The name of a member whose disk is full. To the conversion's reads and writes, such a member only seems not to
+/// respond, so this is asked after a failure, to report the real cause.
 pub(super) async fn full_member(driver: &Driver, peers: &Arc<PeerControl>) -> Option<String> {
-    let answers = ask_all(driver, peers, &Question::IsDiskFull).await.ok()?;
-    let (member, _) = answers.into_iter().find(|(_, answer)| *answer == Some(Answer::IsDiskFull(true)))?;
+    let responses = ask_all(driver, peers, &Question::IsDiskFull).await.ok()?;
+    let (member, _) = responses.into_iter().find(|(_, response)| *response == Some(Answer::IsDiskFull(true)))?;
     Some(member)
 }
 
-async fn earlier_writes_end(store: &Store) -> bool {
+/// Waits about a second for the writes that this store has begun so far. Returns whether they are done.
+async fn wait_for_earlier_writes(store: &Store) -> bool {
     let earlier = store.earlier_writes();
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..POLLS_MAX {
         if store.are_done(earlier) {
             return true;
         }
-        tokio::time::sleep(LOOK_PAUSE).await;
+        tokio::time::sleep(POLL_PAUSE).await;
     }
     false
 }
 
 fn has_hints(store: &Store, bucket: &str) -> bool {
-    store.hints().may_have_some_of(bucket) && !mutant("converts without the hints")
+    let may_have_hints = store.hints().may_have_some_of(bucket);
+    if mutant("converts without the hints") {
+        return false;
+    }
+    may_have_hints
 }
 
-/// An intent in another bucket counts if its primary is in this one. Its key would stay locked while the primary cannot be read.
+/// Whether this store has an intent that depends on the bucket. True if the intents cannot be read.
+///
+/// An intent in another bucket counts too, if its transaction's primary is in this bucket. Its key would stay locked
+/// for as long as the primary cannot be read.
 fn has_intents(store: &Store, bucket: &str) -> bool {
     let mut after = None;
     loop {
         let Ok(mut intents) = store.registers().intents(after.as_ref(), INTENTS_AT_ONCE) else { return true };
+
         for (key, lock) in &intents {
-            let follows_bucket =
+            let has_primary_in_bucket =
                 matches!(&lock.role, intent::Role::Secondary(primary) if primary.key.bucket() == bucket);
-            if key.bucket() == bucket || follows_bucket {
+            if key.bucket() == bucket || has_primary_in_bucket {
                 return true;
             }
         }

@@ -1,7 +1,8 @@
-//! Where a converted bucket has its replicas.
+//! Says where a converted bucket has its replicas, for the plan and the status of a conversion.
 //!
-//! A bucket has no more replicas than the ring's table. If its new N is the highest in the cluster, the table is widened by an
-//! ordinary move, which may end after the conversion does.
+//! The ring's table lists only as many replicas for each partition as the highest N in the cluster needs. If a
+//! conversion gives a bucket a still higher N, the table is widened by ordinary partition transfers. They may end after
+//! the conversion does, and until then the bucket has fewer replicas in some partitions.
 
 use rondo_ring::{ReplicationFactor, Topology, View};
 

@@ -1,4 +1,15 @@
-//! The edits of a conversion. Each is a function of the latest entries, and may be computed several times.
+//! Computes the catalogue edits that move a conversion from step to step.
+//!
+//! An edit reads the latest entries, and appends to a list of writes. It is computed again if the voters decide on
+//! another edit first, so it does no I/O. The methods of [`BucketEntry`] make these transitions:
+//!
+//! ```text
+//! begin ──> Draining ──freeze──> Copying ──switch──> Filling ──open──> Cleaning ──> end
+//! ```
+//!
+//! `undo_if_early` and `cancel` jump to `Cleaning`. The node that runs a conversion, its *runner*, can be replaced at
+//! any time. So `freeze`, `switch`, `open` and `end` change nothing and return false unless their caller is still the
+//! runner, and the conversion is still in the expected step.
 
 use rondo_coordinator::{Bucket, BucketState, Conversion, Extent, Holdup};
 use rondo_gossip::catalogue::{Entries, Writes};
@@ -15,7 +26,7 @@ use crate::catalogue::defaults::Defaults;
 use crate::catalogue::error::BucketError;
 use crate::service::bucket_change::rules::{check_room, next_generation};
 
-/// The properties that a bucket has after a conversion that is yet to begin.
+/// Validates a request for a conversion, and returns the properties that the bucket would have afterwards.
 pub(super) fn wanted(
     name: &str,
     current: &Bucket,
@@ -30,7 +41,8 @@ pub(super) fn wanted(
     }
 
     let wanted = converted(current, fields, defaults)?;
-    if !is_needed(current, &wanted) && wanted.n != current.n {
+    let changes_only_eventual_n = !is_needed(current, &wanted) && wanted.n != current.n;
+    if changes_only_eventual_n {
         let command = format!("rondo bucket set {name} n={}", wanted.n.get());
         return Err(BucketError::NotConvertible(format!(
             "an eventual bucket gets another N without a pause: run `{command}`"
@@ -47,46 +59,56 @@ pub(super) fn converted(
 ) -> Result<Bucket, BucketError> {
     let converted = current.converted(fields).map_err(BucketError::Refused)?;
 
-    // This changes no property, but notes which of them follow the defaults from now on.
-    let mut own = fields.clone();
-    own.retain(|name, _| name == "n");
-    let mut wanted = defaults.change_bucket(&converted, &own).map_err(BucketError::Refused)?;
+    // Setting `n` once more changes no value, but records which properties follow the defaults from now on.
+    let mut only_n = fields.clone();
+    only_n.retain(|name, _| name == "n");
+    let mut wanted = defaults.change_bucket(&converted, &only_n).map_err(BucketError::Refused)?;
+
     wanted.state.has_properties = true;
     Ok(wanted)
 }
 
 /// Whether the keys must be written anew.
 pub(super) fn is_needed(current: &Bucket, wanted: &Bucket) -> bool {
-    current.kind() != wanted.kind() || current.is_linearizable() && current.n != wanted.n
+    let changes_kind = current.kind() != wanted.kind();
+    // Registers cannot be resized, so only a conversion gives them another N.
+    let moves_registers = current.is_linearizable() && current.n != wanted.n;
+    changes_kind || moves_registers
 }
 
 /// How far a runner has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Progress {
+    /// The pages and keys that are in the staging bucket.
     pub(super) copied: Extent,
+    /// The pages and keys that have been written back.
     pub(super) filled: Extent,
+    /// What the runner is waiting for, if its last attempt failed.
     pub(super) obstacle: Option<Holdup>,
 }
 
 /// What a runner knows once it has copied all values.
-pub(super) struct Copied {
+pub(super) struct CompletedCopy {
+    /// The pages and keys that are in the staging bucket.
     pub(super) extent: Extent,
     /// The highest round that any member has promised.
     pub(super) round: Round,
     /// No write of a client has begun since this time, in µs since 1970.
     pub(super) closed_us: u64,
+    /// When the copy was complete, in µs since 1970.
     pub(super) now_us: u64,
 }
 
-/// The entry of a bucket during an edit.
-pub(super) struct Entry<'a> {
+/// The entry of a bucket in the catalogue, parsed for one edit.
+pub(super) struct BucketEntry<'a> {
     name: &'a str,
     entries: &'a dyn Entries,
     defaults: Defaults,
     bucket: Bucket,
 }
 
-impl<'a> Entry<'a> {
+impl<'a> BucketEntry<'a> {
+    /// Reads the bucket's properties, and the latest defaults, from these entries.
     pub(super) fn read(name: &'a str, defaults: &Defaults, entries: &'a dyn Entries) -> Self {
         let defaults = defaults.of(entries);
         let own = entries.value(name).and_then(|entry| read_entry(entry, &defaults));
@@ -94,7 +116,7 @@ impl<'a> Entry<'a> {
         Self { name, entries, defaults, bucket }
     }
 
-    /// Closes the bucket, and creates the staging bucket. Returns false if the bucket is as wanted by now.
+    /// Closes the bucket, and creates the staging bucket. Returns false if no conversion is needed any more.
     pub(super) fn begin(
         mut self,
         conversion: Conversion,
@@ -105,6 +127,8 @@ impl<'a> Entry<'a> {
         if !is_needed(&self.bucket, &wanted) {
             return Ok(false);
         }
+
+        // A fence means that another client is changing the bucket's mode or N.
         if self.bucket.state.fence.is_some() {
             return Err(BucketError::Contended);
         }
@@ -118,24 +142,25 @@ impl<'a> Entry<'a> {
         Ok(true)
     }
 
-    /// Fences the bucket. Like the following edits, it returns false unless this runner still has the conversion, in the step before.
+    /// Begins the step `Copying`, in which the stores treat the bucket as fenced.
     pub(super) fn freeze(mut self, id: u64, runner: NodeId, writes: &mut Writes) -> bool {
-        let Some(conversion) = self.own(id, runner, ConversionStep::Draining) else { return false };
+        let Some(conversion) = self.expected_conversion(id, runner, ConversionStep::Draining) else { return false };
         self.store(Some(Conversion { step: ConversionStep::Copying, ..conversion }), writes);
         true
     }
 
-    /// Gives the bucket its new properties and its next generation. This drops the old rows, so there is no way back.
+    /// Begins the step `Filling`, by giving the bucket its new properties and its next generation. The stores then drop
+    /// the old rows, so there is no way back.
     pub(super) fn switch(
         mut self,
         id: u64,
         runner: NodeId,
         fields: &Map<String, Value>,
-        copied: &Copied,
+        copied: &CompletedCopy,
         topology: &Topology,
         writes: &mut Writes,
     ) -> Result<bool, BucketError> {
-        let Some(conversion) = self.own(id, runner, ConversionStep::Copying) else { return Ok(false) };
+        let Some(conversion) = self.expected_conversion(id, runner, ConversionStep::Copying) else { return Ok(false) };
         if self.bucket.is_lost(topology) {
             return Err(BucketError::NotConvertible("the bucket has lost keys in a recovery".into()));
         }
@@ -143,15 +168,25 @@ impl<'a> Entry<'a> {
         let mut bucket = converted(&self.bucket, fields, &self.defaults)?;
         bucket.state.generation = next_generation(self.bucket.state.generation, &bucket);
         bucket.state.converted_us = Some(copied.now_us);
+
+        // The new generation has no rows, so it starts afresh with its N. An eventual bucket that was marked for a
+        // resize is the exception, and keeps its first N.
         if bucket.state.resized_from.is_none() || bucket.is_linearizable() {
             self.defaults.give_first_n(&mut bucket);
         }
+
+        // Each N has its own rounds. Later registers must begin above all earlier ones, or ETags could go back.
         if self.bucket.is_linearizable() {
-            bucket.state.first_round = bucket.state.first_round.max(Some(Round(copied.round.0.saturating_add(1))));
+            let next_round = Round(copied.round.0.saturating_add(1));
+            bucket.state.first_round = bucket.state.first_round.max(Some(next_round));
         }
+
+        // The additional replicas have never had the receipts from before this time.
         if bucket.n > self.bucket.n {
             bucket.state.widened_us = Some(copied.closed_us);
         }
+
+        // Earlier losses of data do not concern registers that are yet to be written.
         let last_loss = topology.losses().iter().max().copied().unwrap_or(0);
         bucket.state.accepted_loss = if bucket.is_linearizable() { last_loss } else { 0 };
 
@@ -160,27 +195,32 @@ impl<'a> Entry<'a> {
         Ok(true)
     }
 
-    /// Opens the bucket, which has all its keys again.
+    /// Begins the step `Cleaning`, which opens the bucket. It has all its keys again.
     pub(super) fn open(mut self, id: u64, runner: NodeId, now_us: u64, writes: &mut Writes) -> bool {
-        let Some(conversion) = self.own(id, runner, ConversionStep::Filling) else { return false };
-        self.begin_anew(now_us);
-        self.store(Some(cleaning(Conversion { filled: conversion.copied, ..conversion })), writes);
+        let Some(conversion) = self.expected_conversion(id, runner, ConversionStep::Filling) else { return false };
+        self.restart_watches(now_us);
+
+        let completed = Conversion { filled: conversion.copied, ..conversion };
+        self.store(Some(cleaning(completed)), writes);
         true
     }
 
     /// Removes the conversion and the entry of its staging bucket.
     pub(super) fn end(mut self, id: u64, runner: NodeId, writes: &mut Writes) -> bool {
-        if self.own(id, runner, ConversionStep::Cleaning).is_none() {
+        if self.expected_conversion(id, runner, ConversionStep::Cleaning).is_none() {
             return false;
         }
+
         writes.push((Conversion::staging_bucket(id), None));
         self.store(None, writes);
         true
     }
 
-    /// Opens the bucket as it was, unless it has its new kind. Returns the conversion after that, also if another node runs it.
+    /// Opens the bucket unchanged, if the conversion is in one of its first two steps. Returns the conversion's state
+    /// after the edit. Any node may do this, not only the runner.
     ///
-    /// The first steps are never resumed. So only one task writes the pages, and the bucket is not closed while they wait for a node.
+    /// The first two steps are never resumed. So only one task ever writes the pages of the staging bucket, and the
+    /// bucket does not stay closed while the conversion waits for a dead node.
     pub(super) fn undo_if_early(mut self, id: u64, writes: &mut Writes) -> Option<Conversion> {
         let conversion = self.bucket.state.conversion.filter(|conversion| conversion.id == id)?;
         if matches!(conversion.step, ConversionStep::Draining | ConversionStep::Copying) {
@@ -189,7 +229,7 @@ impl<'a> Entry<'a> {
         self.bucket.state.conversion
     }
 
-    /// Opens the bucket for an operator. Returns the step that was cut short.
+    /// Opens the bucket at an operator's request. Returns the step that was cut short, or `None` if it was not closed.
     pub(super) fn cancel(
         mut self,
         cancellation: Cancellation,
@@ -197,6 +237,8 @@ impl<'a> Entry<'a> {
         writes: &mut Writes,
     ) -> Result<Option<ConversionStep>, BucketError> {
         let Some(conversion) = self.bucket.state.conversion.filter(Conversion::closes_bucket) else { return Ok(None) };
+
+        // In this step the old rows are gone, so the keys that have not been written back would be lost.
         if conversion.step == ConversionStep::Filling {
             if cancellation == Cancellation::Harmless {
                 return Err(BucketError::NotConvertible(format!(
@@ -205,24 +247,31 @@ impl<'a> Entry<'a> {
                     self.name, conversion.filled.keys, conversion.copied.keys
                 )));
             }
-            self.bucket.state.lost_keys = Some(conversion.copied.keys.saturating_sub(conversion.filled.keys));
-            self.begin_anew(now_us);
+
+            let unwritten_keys = conversion.copied.keys.saturating_sub(conversion.filled.keys);
+            self.bucket.state.lost_keys = Some(unwritten_keys);
+            self.restart_watches(now_us);
         }
+
         self.store(Some(cleaning(conversion)), writes);
         Ok(Some(conversion.step))
     }
 
     /// Publishes the progress of a step, and shows that its runner is alive.
-    pub(super) fn report(mut self, of: &Conversion, progress: Progress, writes: &mut Writes) {
-        let Some(mut conversion) = self.own(of.id, of.runner, of.step) else { return };
+    pub(super) fn report(mut self, known: &Conversion, progress: Progress, writes: &mut Writes) {
+        let Some(mut conversion) = self.expected_conversion(known.id, known.runner, known.step) else { return };
+
         match conversion.step {
             ConversionStep::Copying => conversion.copied = progress.copied,
+            // A runner that has just taken over has no progress of its own yet, and must not set the count back.
             ConversionStep::Filling if progress.filled.pages > conversion.filled.pages => {
                 conversion.filled = progress.filled;
             }
             ConversionStep::Draining | ConversionStep::Filling | ConversionStep::Cleaning => {}
         }
         conversion.obstacle = progress.obstacle;
+
+        // The heartbeat changes the entry even without progress, which keeps other nodes from taking over.
         conversion.beat = conversion.beat.wrapping_add(1);
         self.store(Some(conversion), writes);
     }
@@ -234,29 +283,38 @@ impl<'a> Entry<'a> {
         }
     }
 
-    fn own(&self, id: u64, runner: NodeId, step: ConversionStep) -> Option<Conversion> {
-        self.bucket.state.conversion.filter(|it| it.id == id && it.runner == runner && it.step == step)
+    /// The bucket's conversion, if it still has this id, this runner and this step.
+    fn expected_conversion(&self, id: u64, runner: NodeId, step: ConversionStep) -> Option<Conversion> {
+        let conversion = self.bucket.state.conversion?;
+        let is_as_expected = conversion.id == id && conversion.runner == runner && conversion.step == step;
+        if is_as_expected { Some(conversion) } else { None }
     }
 
-    /// Every key has another ETag, so watches from before this time get a gap.
-    fn begin_anew(&mut self, now_us: u64) {
+    /// Gives the watches from before this time a gap, because every key now has another ETag.
+    fn restart_watches(&mut self, now_us: u64) {
+        let has_feed = self.bucket.keep_changes.is_some();
         let state = &mut self.bucket.state;
         state.converted_us = state.converted_us.max(Some(now_us));
-        state.feed_start = self.bucket.keep_changes.map(|_| FeedStart { began_us: now_us, after_us: now_us });
+        state.feed_start = if has_feed { Some(FeedStart { began_us: now_us, after_us: now_us }) } else { None };
     }
 
+    /// Writes the bucket's entry, with this state of its conversion. An entry without fields is removed.
     fn store(&mut self, conversion: Option<Conversion>, writes: &mut Writes) {
         self.bucket.state.conversion = conversion;
+
         let fields = entry_fields(&self.bucket, self.entries);
-        writes.push((self.name.into(), (!fields.is_empty()).then(|| Value::Object(fields).to_string())));
+        let entry = if fields.is_empty() { None } else { Some(Value::Object(fields).to_string()) };
+        writes.push((self.name.into(), entry));
     }
 }
 
+/// The same conversion in its last step.
 fn cleaning(conversion: Conversion) -> Conversion {
     Conversion { step: ConversionStep::Cleaning, obstacle: None, ..conversion }
 }
 
-/// The copy has the N of the converted bucket. So it is as safe, and stays in the same regions.
+/// The properties of a staging bucket. It has the N of the converted bucket, so that the copy is as safe, and stays in
+/// the same regions.
 fn staging_properties(n: ReplicationFactor) -> Bucket {
     let state = BucketState { has_properties: true, has_own_n: true, ..BucketState::default() };
     Bucket { n, state, ..Bucket::default() }

@@ -1,4 +1,12 @@
-//! Takes the steps of one conversion.
+//! Takes the steps of one conversion, on the node that the catalogue names as its *runner*.
+//!
+//! The first two steps, `Draining` and `Copying`, close the bucket and copy its keys to a staging bucket. They need the
+//! operator's [`Order`], which only the first runner has, and any failure undoes them. Then one edit of the catalogue
+//! drops the old rows. From there on the conversion can only go forward: `Filling` writes the keys back, and `Cleaning`
+//! deletes the copy. These two steps are retried until they succeed, and another node can resume them.
+//!
+//! At any time, an operator can cancel the conversion, or another node can take it over. So the runner keeps checking
+//! the catalogue. It also reports its progress there, which shows the other nodes that it is alive.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +26,8 @@ use super::deleted::DeletedKeysWalk;
 use super::item::Item;
 use super::members::{self, StepQuestion};
 use super::retry::KEYS_AT_ONCE;
-use super::rules::{self, Copied, Entry, Progress};
-use super::source::{self, Found, Source};
+use super::rules::{self, BucketEntry, CompletedCopy, Progress};
+use super::source::{self, KeyContent, Source};
 use super::staging::Staging;
 use crate::catalogue::error::BucketError;
 use crate::observe::forecast::SpaceCheck;
@@ -28,20 +36,24 @@ use crate::service::SharedServices;
 
 /// Interval at which the progress goes to the catalogue.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// The same if nothing has changed.
-const BEAT_INTERVAL: Duration = Duration::from_secs(5);
+/// The longer interval that applies if there is no progress.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the members have to finish their writes, transactions and hints, in each of the first two steps.
 const MEMBERS_PATIENCE: Duration = Duration::from_secs(15);
+/// The pause before the members are asked again.
 const MEMBERS_PAUSE: Duration = Duration::from_millis(100);
 /// Pause before something that has failed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Why a runner stops if the catalogue has moved on without it.
 const INTERRUPTED: &str = "it was cancelled, or its node was out of reach";
 
+/// The state of one conversion on its runner.
 pub(super) struct Runner {
     shared: Arc<SharedServices>,
     driver: Arc<Driver>,
+    /// The name of the bucket.
     name: String,
+    /// The id of the conversion.
     id: u64,
     staging: Staging,
     progress: Mutex<Progress>,
@@ -53,7 +65,8 @@ impl Runner {
         Self { shared, driver, name, id, staging, progress: Mutex::default() }
     }
 
-    /// Ends when the conversion does, or when another node has taken it over. There is an order only for its first runner.
+    /// Runs until the conversion ends, or another node takes it over. Only the conversion's first runner has an
+    /// `order`.
     pub(super) async fn run(self, order: Option<Order>) {
         tokio::select! {
             biased;
@@ -70,40 +83,52 @@ impl Runner {
             None => Ok(()),
         };
 
-        let prepared = match prepared {
-            Ok(()) => Ok(()),
-            Err(why) => Err(self.with_full_disk(why).await),
+        let failure = match prepared {
+            Ok(()) => None,
+            Err(why) => Some(self.with_full_disk(why).await),
         };
 
         // The catalogue decides what comes next, because an edit that seems to have failed may have been made.
-        let mut conversion = self.undo_if_early().await;
-        if let Err(why) = prepared
-            && conversion.is_none_or(|conversion| conversion.step == ConversionStep::Cleaning)
+        let conversion = self.undo_if_early().await;
+        if let Some(why) = failure
+            && is_over(conversion)
         {
             reached("conversions undone");
             tracing::warn!(bucket = self.name, "the conversion has stopped: {why}");
             self.shared.conversions.note_failure(&self.name, why);
         }
 
-        while let Some(own) = conversion.filter(|conversion| conversion.runner == self.shared.node) {
-            let result = match own.step {
-                ConversionStep::Filling => self.fill(&own).await,
+        self.fill_and_clean(conversion).await;
+
+        // The first runner may have written a page after another node had taken over and cleaned up. The edit changes
+        // nothing by now, but returns the decided state, of which this node may not have heard yet.
+        if order.is_some() && is_over(self.undo_if_early().await) {
+            let _ = self.staging.clear().await;
+        }
+    }
+
+    /// Takes the last two steps, and retries them for as long as this node is the runner.
+    async fn fill_and_clean(&self, mut latest: Option<Conversion>) {
+        while let Some(conversion) = latest
+            && conversion.runner == self.shared.node
+        {
+            let result = match conversion.step {
+                ConversionStep::Filling => self.fill(&conversion).await,
                 _ => self.clean().await,
             };
-            let obstacle = match result.err() {
-                Some(Holdup::Replicas) if self.full_member().await.is_some() => Some(Holdup::Space),
-                obstacle => obstacle,
+
+            let obstacle = match result {
+                Ok(()) => None,
+                // A member with a full disk only seems not to respond.
+                Err(Holdup::Replicas) if self.full_member().await.is_some() => Some(Holdup::Space),
+                Err(holdup) => Some(holdup),
             };
             self.progress.lock().obstacle = obstacle;
+
             if result.is_err() {
                 sleep(RETRY_PAUSE).await;
             }
-            conversion = self.in_force();
-        }
-
-        // This node may have written a page after another one had taken over and cleaned up.
-        if order.is_some() && self.undo_if_early().await.is_none_or(|it| it.step == ConversionStep::Cleaning) {
-            let _ = self.staging.clear().await;
+            latest = self.in_force();
         }
     }
 
@@ -119,9 +144,12 @@ impl Runner {
         members::full_member(&self.driver, &self.shared.admin.peers).await
     }
 
-    /// The steps up to the next generation. After an error, the bucket has all that it had.
+    /// Takes the steps `Draining` and `Copying`, and begins the next generation. Until that last edit, the bucket keeps
+    /// all its rows, so a failure can be undone.
     async fn prepare(&self, order: &Order) -> Result<(), String> {
-        let (id, node) = (self.id, self.shared.node);
+        let id = self.id;
+        let node = self.shared.node;
+
         tracing::info!(bucket = self.name, "a conversion has closed the bucket");
         self.await_members(ConversionStep::Draining).await?;
         let closed_us = self.now_us();
@@ -133,39 +161,45 @@ impl Runner {
         let wanted = rules::converted(&before, &order.fields, &self.shared.buckets.chosen());
         let wanted = wanted.map_err(|error| error.to_string())?;
         let source = Source { driver: self.driver.clone(), name: self.name.clone(), before, wanted, closed_us };
+
+        // The deleted keys come second. An expired value may be dropped at any time, and its key then moves from the
+        // listing to the deleted keys. In the other order, such a key could be missed.
         let bytes = self.copy_values(&source).await?;
-        // This comes second, because a key whose expired value is dropped leaves the listing and joins the deleted keys.
         self.copy_deleted_keys(&source).await?;
 
-        // From the next edit on, a full disk would keep the bucket closed.
+        // This is the last chance to check the space. After the next edit, a full disk would keep the bucket closed.
         let view = (self.driver.newest_view)().ok_or(INTERRUPTED)?;
         if order.space == SpaceCheck::Enforce {
             let check = self.shared.admin.forecaster.check_writes(&view, bytes, source.wanted.n);
             check.await.map_err(|error| error.to_string())?;
         }
 
-        let copied = Copied { extent: self.progress.lock().copied, round, closed_us, now_us: self.now_us() };
-        let (fields, topology) = (order.fields.clone(), view.topology().clone());
+        let copied = CompletedCopy { extent: self.progress.lock().copied, round, closed_us, now_us: self.now_us() };
+        let fields = order.fields.clone();
+        let topology = view.topology().clone();
         self.advance(move |entry, writes| entry.switch(id, node, &fields, &copied, &topology, writes)).await
     }
 
-    /// Waits until every member has finished the step before this one. Returns the highest round that any has promised.
+    /// Waits until every member has confirmed this step. Returns the highest round that any has promised.
     async fn await_members(&self, step: ConversionStep) -> Result<Round, String> {
         let question = StepQuestion { bucket: self.name.clone(), id: self.id, step };
         let until = self.shared.clock.now() + MEMBERS_PATIENCE;
+
         while self.is_in(step) {
-            let answer = members::are_ready(&self.driver, &self.shared.admin.peers, &question).await;
-            if answer.is_ok() || self.shared.clock.now() >= until {
-                return answer;
+            let readiness = members::are_ready(&self.driver, &self.shared.admin.peers, &question).await;
+            if readiness.is_ok() || self.shared.clock.now() >= until {
+                return readiness;
             }
             sleep(MEMBERS_PAUSE).await;
         }
+
         Err(INTERRUPTED.into())
     }
 
-    /// Copies all values to the staging bucket. Returns about what they take on a replica.
+    /// Copies all values to the staging bucket. Returns an estimate of the bytes that one copy of them takes on disk.
     async fn copy_values(&self, source: &Source) -> Result<u64, String> {
-        const KEY_BYTES: u64 = 100;
+        /// The estimated size of a row without its key and its value.
+        const ROW_OVERHEAD_BYTES: u64 = 100;
 
         let mut bytes = 0;
         let mut after = None;
@@ -174,11 +208,14 @@ impl Runner {
             if let Some(key) = page.locked {
                 return Err(format!("the key {key:?} has an unfinished transaction"));
             }
+
             for group in source::groups(&page.items) {
                 self.copy_group(source, group).await?;
             }
+            for item in &page.items {
+                bytes += item.bytes + item.key.len() as u64 + ROW_OVERHEAD_BYTES;
+            }
 
-            bytes += page.items.iter().map(|item| item.bytes + item.key.len() as u64 + KEY_BYTES).sum::<u64>();
             after = page.next;
             if after.is_none() {
                 return Ok(bytes);
@@ -186,20 +223,23 @@ impl Runner {
         }
     }
 
+    /// Reads a group of listed keys, and stores them as one page.
     async fn copy_group(&self, source: &Source, group: &[ListItem]) -> Result<(), String> {
         let mut items = Vec::new();
-        for found in source.read_all(group).await? {
-            match found {
-                Found::Nothing => {}
-                Found::Value(item) | Found::Deleted(item) => items.push(item),
-                Found::Refused(RefusedKey { key, reason }) => {
+        for content in source.read_all(group).await? {
+            match content {
+                KeyContent::Nothing => {}
+                KeyContent::Value(item) | KeyContent::Deleted(item) => items.push(item),
+                KeyContent::Refused(RefusedKey { key, reason }) => {
                     return Err(format!("the key {key:?} cannot be converted: {reason}"));
                 }
             }
         }
+
         self.stage(&items).await
     }
 
+    /// Copies the deleted keys that still have receipts, so that the converted bucket recognises retries for them too.
     async fn copy_deleted_keys(&self, source: &Source) -> Result<(), String> {
         let mut walk = DeletedKeysWalk::new(&self.name, source.closed_us);
         while let Some(keys) = walk.next_keys(&self.driver, &self.shared.admin.peers).await? {
@@ -220,6 +260,7 @@ impl Runner {
         let Extent { pages, keys } = self.progress.lock().copied;
         let written = self.staging.write(pages, items).await;
         written.map_err(|holdup| format!("the copy of the bucket would have to wait for {}", holdup.in_words()))?;
+
         self.progress.lock().copied = Extent { pages: pages + 1, keys: keys + values_in(items) };
         Ok(())
     }
@@ -231,8 +272,10 @@ impl Runner {
             return Err(Holdup::Resize);
         }
 
+        // Resume from whichever is further: this runner's last attempt, or the progress in the catalogue.
         let own = self.progress.lock().filled;
         let mut filled = if own.pages > conversion.filled.pages { own } else { conversion.filled };
+
         while filled.pages < conversion.copied.pages {
             if !self.is_in(ConversionStep::Filling) {
                 return Ok(());
@@ -246,25 +289,32 @@ impl Runner {
             *self.progress.lock() = Progress { copied: conversion.copied, filled, obstacle: None };
         }
 
-        let (id, node, now_us) = (self.id, self.shared.node, self.now_us());
+        let id = self.id;
+        let node = self.shared.node;
+        let now_us = self.now_us();
         let opening = self.edit(move |entry, writes| Ok(entry.open(id, node, now_us, writes)));
-        if opening.await.map_err(|_| Holdup::Replicas)? {
+        let has_opened = opening.await.map_err(|_| Holdup::Replicas)?;
+
+        if has_opened {
             reached("conversions finished");
             tracing::info!(bucket = self.name, keys = filled.keys, "the bucket is converted, and open again");
         }
         Ok(())
     }
 
-    /// A bucket that was ever resized gets its N from the topology. Registers cannot be written while that changes.
+    /// Whether the bucket can be written with its new N. A bucket that was ever resized gets its N from the topology,
+    /// and registers cannot be written until that N equals the property `n`.
     fn has_its_n(&self, bucket: &Bucket) -> bool {
         let Some(view) = (self.driver.newest_view)() else { return false };
         !bucket.is_linearizable() || view.replication(&self.name, bucket.first_n()) == bucket.n.into()
     }
 
+    /// Deletes the copy, and removes the conversion from the catalogue.
     async fn clean(&self) -> Result<(), Holdup> {
         self.staging.clear().await?;
 
-        let (id, node) = (self.id, self.shared.node);
+        let id = self.id;
+        let node = self.shared.node;
         let ending = self.edit(move |entry, writes| Ok(entry.end(id, node, writes)));
         ending.await.map(drop).map_err(|_| Holdup::Replicas)
     }
@@ -273,13 +323,17 @@ impl Runner {
     async fn report(&self) {
         let mut reported = Progress::default();
         let mut reported_at = self.shared.clock.now();
+
         loop {
             sleep(REPORT_INTERVAL).await;
-            let (progress, now) = (*self.progress.lock(), self.shared.clock.now());
-            let is_due = progress != reported || now >= reported_at + BEAT_INTERVAL;
-            let Some(conversion) = self.in_force().filter(|it| is_due && it.runner == self.shared.node) else {
+            let progress = *self.progress.lock();
+            let now = self.shared.clock.now();
+
+            let is_due = progress != reported || now >= reported_at + HEARTBEAT_INTERVAL;
+            let Some(conversion) = self.in_force() else { continue };
+            if !is_due || conversion.runner != self.shared.node {
                 continue;
-            };
+            }
 
             let reporting = self.edit(move |entry, writes| {
                 entry.report(&conversion, progress, writes);
@@ -292,7 +346,8 @@ impl Runner {
         }
     }
 
-    /// See [`Entry::undo_if_early`]. Waits for as long as the voters decide nothing.
+    /// Undoes the conversion if it is in one of its first two steps, and returns its decided state. Retries until the
+    /// voters have decided.
     async fn undo_if_early(&self) -> Option<Conversion> {
         let id = self.id;
         loop {
@@ -303,23 +358,29 @@ impl Runner {
         }
     }
 
-    /// Makes the edit that begins one of the first steps.
+    /// Makes an edit that begins the next step. Fails if the conversion was cancelled or taken over.
     async fn advance(
         &self,
-        edit: impl Fn(Entry<'_>, &mut Writes) -> Result<bool, BucketError> + Send + 'static,
+        edit: impl Fn(BucketEntry<'_>, &mut Writes) -> Result<bool, BucketError> + Send + 'static,
     ) -> Result<(), String> {
         let has_advanced = self.edit(edit).await.map_err(|error| error.to_string())?;
         if has_advanced { Ok(()) } else { Err(INTERRUPTED.into()) }
     }
 
+    /// Edits the bucket's entry in the catalogue, and returns the result of the call of `edit` that was decided.
     async fn edit<T: Send + 'static>(
         &self,
-        edit: impl Fn(Entry<'_>, &mut Writes) -> Result<T, BucketError> + Send + 'static,
+        edit: impl Fn(BucketEntry<'_>, &mut Writes) -> Result<T, BucketError> + Send + 'static,
     ) -> Result<T, BucketError> {
-        let (name, defaults) = (self.name.clone(), self.shared.buckets.chosen());
-        let editing =
-            self.shared.membership.edit(move |entries, writes| edit(Entry::read(&name, &defaults, entries), writes));
-        Ok(editing.await?.0)
+        let name = self.name.clone();
+        let defaults = self.shared.buckets.chosen();
+        let editing = self
+            .shared
+            .membership
+            .edit(move |entries, writes| edit(BucketEntry::read(&name, &defaults, entries), writes));
+
+        let (result, _) = editing.await?;
+        Ok(result)
     }
 
     /// The conversion as this node knows it.
@@ -327,6 +388,7 @@ impl Runner {
         self.shared.buckets.get(&self.name).state.conversion.filter(|conversion| conversion.id == self.id)
     }
 
+    /// Whether this node is still the runner and the conversion is in this step, as far as this node knows.
     fn is_in(&self, step: ConversionStep) -> bool {
         self.in_force().is_some_and(|conversion| conversion.runner == self.shared.node && conversion.step == step)
     }
@@ -336,7 +398,12 @@ impl Runner {
     }
 }
 
-/// The progress counts only the keys that a client would see.
+/// Whether a conversion has ended, or only has its copy left to delete.
+fn is_over(conversion: Option<Conversion>) -> bool {
+    conversion.is_none_or(|conversion| conversion.step == ConversionStep::Cleaning)
+}
+
+/// The number of items with a value. The progress counts only these, because a client does not see deleted keys.
 fn values_in(items: &[Item]) -> u64 {
     items.iter().filter(|item| item.has_value()).count() as u64
 }

@@ -1,4 +1,11 @@
-//! Reads the values of a bucket from all their replicas, and finds those that its new kind cannot hold.
+//! Reads the keys of a bucket that is to be converted, and finds those that its new kind cannot hold.
+//!
+//! A plan uses this to check the keys while the bucket is still open. The runner of a conversion uses it to copy them,
+//! once the bucket is closed. A key is refused if it has siblings or conflicting fields, because only its client can
+//! choose between them. It is also refused if the bucket is to hold documents, and the value cannot be one.
+//!
+//! A key's recent receipts are copied together with its value, so that a retry is still recognised afterwards. That is
+//! why deleted and expired keys are read too.
 
 use std::sync::Arc;
 
@@ -18,11 +25,12 @@ use crate::request::drive::Driver;
 
 /// The number of keys in a page of the listing.
 const LISTED_MAX: usize = 1_000;
-/// The size of the values that are in memory together, and in one page of the staging bucket. A single value may be larger.
+/// The total size of the values that are read together, and then form one page of the staging bucket. A single value
+/// may be larger.
 const GROUP_BYTES_MAX: u64 = 1 << 20;
-/// A write with W=1 may be on any one replica.
+/// All replicas are read, because a write with W=1 may be on any single one of them.
 const R: ConsistencyLevel = ConsistencyLevel::All;
-/// The time at which a listing shows every stored value.
+/// A listing at this time shows every stored value, even those that have expired since.
 pub(super) const BEFORE_ANY_EXPIRY_US: u64 = 0;
 /// Why a conversion stops if a read fails.
 const UNREADABLE: &str = "some replicas of the bucket do not respond, or are missing data";
@@ -31,57 +39,66 @@ const UNREADABLE: &str = "some replicas of the bucket do not respond, or are mis
 pub(super) struct Source {
     pub(super) driver: Arc<Driver>,
     pub(super) name: String,
+    /// The properties before the conversion.
     pub(super) before: Arc<Bucket>,
+    /// The properties after the conversion.
     pub(super) wanted: Bucket,
-    /// When the bucket closed, in µs since 1970, or the present time if it is open. Receipts do not age while no client can retry.
+    /// When the bucket closed, in µs since 1970, or the present time if it is open. The age of receipts is measured at
+    /// this time, because no client can retry while the bucket is closed.
     pub(super) closed_us: u64,
 }
 
 /// What a key holds.
-pub(super) enum Found {
+pub(super) enum KeyContent {
     /// It has no value, and no receipt that matters.
     Nothing,
     /// It was deleted or has expired, but still recognises a retry.
     Deleted(Item),
     Value(Item),
+    /// The bucket's new kind cannot hold it.
     Refused(RefusedKey),
 }
 
 /// The result of checking a page of keys.
 #[derive(Default)]
-pub(super) struct Checked {
+pub(super) struct CheckedPage {
     pub(super) keys: u64,
     pub(super) bytes: u64,
     pub(super) refused: Vec<RefusedKey>,
+    /// Where the next page begins. `None` after the last one.
     pub(super) next: Option<String>,
 }
 
 impl Source {
     /// Checks the next keys of a bucket that clients may still be writing.
-    pub(super) async fn check_page(&self, after: Option<String>) -> Result<Checked, &'static str> {
-        let page = self.list_at(self.driver.local.store().clock().slowest_us(), after).await?;
-        let mut checked = Checked {
+    pub(super) async fn check_page(&self, after: Option<String>) -> Result<CheckedPage, &'static str> {
+        let now_us = self.driver.local.store().clock().slowest_us();
+        let page = self.list_at(now_us, after).await?;
+        let mut checked = CheckedPage {
             keys: page.items.len() as u64,
             bytes: page.items.iter().map(|item| item.bytes).sum(),
-            ..Checked::default()
+            ..CheckedPage::default()
         };
 
-        // Of plain values that stay plain, the listing tells all that matters.
+        // Unless documents are involved, only siblings can be a problem. The listing counts them, so the keys with a
+        // single version need not be read.
         let involves_documents = self.before.holds_documents() || self.wanted.holds_documents();
         let mut doubtful = page.items;
         doubtful.retain(|item| involves_documents || item.siblings > 1);
 
         for group in groups(&doubtful) {
-            for found in self.read_all(group).await? {
-                if let Found::Refused(refused) = found {
+            for content in self.read_all(group).await? {
+                if let KeyContent::Refused(refused) = content {
                     checked.refused.push(refused);
                 }
             }
         }
-        Ok(Checked { next: page.next, ..checked })
+
+        checked.next = page.next;
+        Ok(checked)
     }
 
-    /// Also lists the keys whose values have expired but are still stored, because they have receipts.
+    /// Lists the next keys to copy. That includes expired values that are still stored, because they may have receipts.
     pub(super) async fn list(&self, after: Option<String>) -> Result<ListAnswer, &'static str> {
         self.list_at(BEFORE_ANY_EXPIRY_US, after).await
     }
@@ -90,56 +107,75 @@ impl Source {
         list(&self.driver, &self.name, self.before.conflict, R, now_us, after).await.map_err(|_| UNREADABLE)
     }
 
-    /// Reads keys that some replica has deleted. Those that have a value after all are left out, because the listing has them.
+    /// Reads keys that some replica has deleted. A key that turns out to have a value is left out, because it was
+    /// already copied from the listing.
     pub(super) async fn read_deleted(&self, keys: &[Key]) -> Result<Vec<Item>, &'static str> {
         let reads = Vec::from_iter(keys.iter().map(|key| self.read(key.key())));
         let mut reads = stream::iter(reads).buffered(KEYS_AT_ONCE);
 
         let mut items = Vec::new();
-        while let Some(found) = reads.try_next().await? {
-            if let Found::Deleted(item) = found {
+        while let Some(content) = reads.try_next().await? {
+            if let KeyContent::Deleted(item) = content {
                 items.push(item);
             }
         }
         Ok(items)
     }
 
-    pub(super) async fn read_all(&self, items: &[ListItem]) -> Result<Vec<Found>, &'static str> {
+    /// Reads listed keys concurrently. The results are in the order of `items`.
+    pub(super) async fn read_all(&self, items: &[ListItem]) -> Result<Vec<KeyContent>, &'static str> {
         let reads = Vec::from_iter(items.iter().map(|item| self.read(&item.key)));
         stream::iter(reads).buffered(KEYS_AT_ONCE).try_collect().await
     }
 
-    async fn read(&self, name: &str) -> Result<Found, &'static str> {
+    async fn read(&self, name: &str) -> Result<KeyContent, &'static str> {
         let key = Key::new(&self.name, name).map_err(|_| UNREADABLE)?;
         let object = read(&self.driver, &key, R).await.map_err(|_| UNREADABLE)?;
 
         let now_us = self.driver.local.store().clock().slowest_us();
-        let (conflict, needs_json) = (self.before.conflict, self.wanted.holds_documents());
-        let values = object.siblings.iter().filter_map(|version| version.value.as_ref());
-        let json_bytes = object.document_bytes() + if needs_json { values.map(|value| value.len()).sum() } else { 0 };
+        let conflict = self.before.conflict;
+        let needs_json = self.wanted.holds_documents();
+
+        // The amount of JSON to parse decides whether the work moves to another thread.
+        let mut json_bytes = object.document_bytes();
+        if needs_json {
+            let values = object.siblings.iter().filter_map(|version| version.value.as_ref());
+            json_bytes += values.map(|value| value.len()).sum::<usize>();
+        }
 
         let name = name.to_owned();
         let requests = object.requests_to_inherit(self.closed_us);
-        Ok(aside(json_bytes, move || examine(name, *object, requests, conflict, needs_json, now_us)).await)
+        let examining = aside(json_bytes, move || examine(name, *object, requests, conflict, needs_json, now_us));
+        Ok(examining.await)
     }
 }
 
-/// Divides listed keys into groups whose values are read together.
+/// Divides listed keys into groups of up to [`GROUP_BYTES_MAX`], whose values are read together.
 pub(super) fn groups(mut items: &[ListItem]) -> Vec<&[ListItem]> {
     let mut groups = Vec::new();
     while !items.is_empty() {
-        let mut bytes = 0;
-        let fitting = items.iter().take_while(|item| {
-            bytes += item.bytes;
-            bytes <= GROUP_BYTES_MAX
-        });
-        let (group, rest) = items.split_at(fitting.count().max(1));
+        // A value that is too large by itself forms a group of its own.
+        let count = count_fitting(items).max(1);
+        let (group, rest) = items.split_at(count);
         groups.push(group);
         items = rest;
     }
     groups
 }
 
+/// How many of the first items fit into one group.
+fn count_fitting(items: &[ListItem]) -> usize {
+    let mut bytes = 0;
+    for (index, item) in items.iter().enumerate() {
+        bytes += item.bytes;
+        if bytes > GROUP_BYTES_MAX {
+            return index;
+        }
+    }
+    items.len()
+}
+
+/// Lists one page of any bucket, with retries. Values count as expired by the time `now_us`.
 pub(super) async fn list(
     driver: &Arc<Driver>,
     bucket: &str,
@@ -169,6 +205,7 @@ pub(super) async fn list(
     .await
 }
 
+/// Reads the object of a key in any bucket, with retries. This works while the bucket is closed to clients.
 pub(super) async fn read(driver: &Arc<Driver>, key: &Key, r: ConsistencyLevel) -> Result<Box<Object>, Holdup> {
     retrying(driver, |view, deadline| async move {
         let request = ReadRequest {
@@ -186,7 +223,9 @@ pub(super) async fn read(driver: &Arc<Driver>, key: &Key, r: ConsistencyLevel) -
     .await
 }
 
-/// Takes the only value of a key. Where there are several, the choice is its client's.
+/// Takes the only value of a key. A key with several values is refused, because only its client can choose one.
+///
+/// `requests` are the receipts that the key takes along, and `needs_json` says whether it is to become a document.
 fn examine(
     key: String,
     mut object: Object,
@@ -194,14 +233,14 @@ fn examine(
     conflict: Conflict,
     needs_json: bool,
     now_us: u64,
-) -> Found {
+) -> KeyContent {
     object.render();
     let shown = Vec::from_iter(object.shown(now_us, conflict));
-    let Some((version, Some(value))) = shown.first().map(|version| (version, version.value.clone())) else {
-        return if requests.is_empty() { Found::Nothing } else { Found::Deleted(Item::deleted(key, requests)) };
-    };
 
-    let reason = if shown.len() > 1 {
+    let Some(version) = shown.first() else { return without_value(key, requests) };
+    let Some(value) = version.value.clone() else { return without_value(key, requests) };
+
+    let refusal = if shown.len() > 1 {
         Some(format!("it has {} siblings", shown.len()))
     } else if object.conflicts().count() > 0 {
         Some("some of its fields have conflicting values".into())
@@ -211,24 +250,32 @@ fn examine(
         None
     };
 
-    match reason {
-        Some(reason) => Found::Refused(RefusedKey { key, reason }),
-        None => Found::Value(Item::with_value(key, value, version, requests)),
+    match refusal {
+        Some(reason) => KeyContent::Refused(RefusedKey { key, reason }),
+        None => KeyContent::Value(Item::with_value(key, value, version, requests)),
     }
 }
 
-/// Why a bucket of documents would refuse the value. This must miss nothing, because the write comes when there is no way back.
+/// A key without a value is only copied for the sake of its receipts.
+fn without_value(key: String, requests: Bytes) -> KeyContent {
+    if requests.is_empty() { KeyContent::Nothing } else { KeyContent::Deleted(Item::deleted(key, requests)) }
+}
+
+/// Why a bucket of documents would refuse the value. This check must miss nothing, because the value is written back
+/// after the old rows are gone.
 fn why_no_document(value: &[u8], content_encoding: &[u8]) -> Option<String> {
     if !content_encoding.is_empty() {
         return Some("it has a Content-Encoding".into());
     }
 
-    let written = Fields::of_document(value).and_then(|fields| {
-        // The write counts fields in its own way. A shorter text cannot have too many.
+    let trial = Fields::of_document(value).and_then(|fields| {
+        // A text with fewer bytes than the limit cannot have too many fields.
         if value.len() < FIELDS_MAX {
             return Ok(());
         }
+
+        // A write counts fields differently from the parser, so try the write on an empty document.
         Edit::new(Action::Replace(fields)).applied_to(None).map(drop)
     });
-    written.err().map(|error| format!("it cannot be a JSON document: {error}"))
+    trial.err().map(|error| format!("it cannot be a JSON document: {error}"))
 }

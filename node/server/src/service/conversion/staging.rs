@@ -1,4 +1,8 @@
-//! The staging bucket: an ordinary bucket whose values are numbered pages of [items](Item). Each page is written once.
+//! The staging bucket, which holds a bucket's keys while that bucket is converted.
+//!
+//! It is an ordinary eventual bucket, so it is replicated and repaired like any other. Its keys are page numbers, from
+//! 0, and each value is a *page*: a list of [items](Item), one for each key of the converted bucket. The conversion
+//! writes each page once, reads it to write the keys back, and finally deletes it.
 
 use std::sync::Arc;
 
@@ -16,8 +20,10 @@ use crate::request::drive::Driver;
 /// The number of pages that are deleted at the same time. A replica reads each before it deletes it.
 const DELETES_AT_ONCE: usize = 16;
 
+/// The staging bucket of one conversion.
 pub(super) struct Staging {
     driver: Arc<Driver>,
+    /// The name of the staging bucket, which is derived from the conversion's id.
     bucket: String,
 }
 
@@ -28,35 +34,43 @@ impl Staging {
 
     /// Stores a page on all its replicas, because it will be the only copy of its values.
     pub(super) async fn write(&self, number: u64, items: &[Item]) -> Result<(), Holdup> {
-        let change = plain_change(Some(Bytes::from(encode(&items))));
-        item::write(&self.driver, &self.key(&number.to_string()), &change, ConsistencyLevel::All).await
+        let page = Bytes::from(encode(&items));
+        let change = plain_change(Some(page));
+        let key = self.key(&number.to_string());
+        item::write(&self.driver, &key, &change, ConsistencyLevel::All).await
     }
 
-    /// Any replica will do, because all have had the page, and it never changes.
+    /// Reads a page. One replica is normally enough, because all of them have stored the page, and it never changes. If
+    /// that replica lacks the page, a majority is asked.
     pub(super) async fn read(&self, number: u64) -> Result<Vec<Item>, Holdup> {
         let key = self.key(&number.to_string());
+
         for r in [ConsistencyLevel::Count(1), ConsistencyLevel::Quorum] {
             let object = source::read(&self.driver, &key, r).await?;
             if let Some(page) = object.siblings.iter().find_map(|version| version.value.as_ref()) {
                 return postcard::from_bytes(page).map_err(|_| Holdup::Copy);
             }
         }
+
         Err(Holdup::Copy)
     }
 
     /// Deletes all pages.
     pub(super) async fn clear(&self) -> Result<(), Holdup> {
-        let (delete, quorum) = (plain_change(None), ConsistencyLevel::Quorum);
+        let delete = plain_change(None);
+        let quorum = ConsistencyLevel::Quorum;
+
         let mut after = None;
         loop {
-            let page =
+            let listed =
                 source::list(&self.driver, &self.bucket, Conflict::Siblings, quorum, BEFORE_ANY_EXPIRY_US, after)
                     .await?;
-            let keys = Vec::from_iter(page.items.iter().map(|item| self.key(&item.key)));
+
+            let keys = Vec::from_iter(listed.items.iter().map(|item| self.key(&item.key)));
             let deletes = Vec::from_iter(keys.iter().map(|key| item::write(&self.driver, key, &delete, quorum)));
             stream::iter(deletes).buffer_unordered(DELETES_AT_ONCE).try_collect::<()>().await?;
 
-            after = page.next;
+            after = listed.next;
             if after.is_none() {
                 return Ok(());
             }

@@ -1,4 +1,8 @@
-//! Runs this node's conversions, and takes over those whose runner has fallen silent.
+//! The background task that decides which conversions this node runs.
+//!
+//! The catalogue names one node as the *runner* of each conversion. Every node watches those entries, and starts a
+//! [`Runner`] for each that names it. A runner reports its progress to the catalogue every few seconds. If a
+//! conversion's entry stops changing, a voter takes over by naming itself as the runner.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +14,7 @@ use rondo_simulation::reached;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::rules::Entry;
+use super::rules::BucketEntry;
 use super::runner::Runner;
 use crate::base::workers::Worker;
 use crate::observe::health::is_serving;
@@ -21,14 +25,18 @@ use crate::service::SharedServices;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A conversion is taken over if its runner has reported nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
-/// The same if the runner is known to be down.
+/// The shorter limit that applies if the runner is known to be down.
 const SILENCE_OF_DOWN_MAX: Duration = Duration::from_secs(2);
+/// The pause before another attempt to start the thread.
+const THREAD_RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// Waits for the first conversion, and then starts the thread that does all the work. A conversion keeps a core busy, which
-/// must delay neither gossip nor the clients of other buckets.
+/// Waits for the first conversion, and then starts the thread that does all the work.
+///
+/// A conversion keeps a core busy. It has a thread of its own so that it delays neither gossip nor the clients of other
+/// buckets. `new_driver` is called on that thread, because a driver's connections belong to the thread that makes them.
 pub(crate) async fn run(
     shared: Arc<SharedServices>,
-    drivers: impl Fn() -> Arc<Driver> + Clone + Send + 'static,
+    new_driver: impl Fn() -> Arc<Driver> + Clone + Send + 'static,
     worker: Worker,
 ) {
     if shared.buckets.conversions().wait_for(|conversions| !conversions.is_empty()).await.is_err() {
@@ -36,21 +44,29 @@ pub(crate) async fn run(
     }
 
     loop {
-        let (shared, drivers, own) = (shared.clone(), drivers.clone(), worker.clone());
-        let work = async move { supervise(shared, drivers(), own).await };
+        let work = {
+            let shared = shared.clone();
+            let new_driver = new_driver.clone();
+            let worker = worker.clone();
+            async move { supervise(shared, new_driver(), worker).await }
+        };
+
         let Err(error) = Thread::with_sockets().and_then(|thread| thread.run("convert", work)) else { return };
 
         worker.failed("could not start the thread for conversions");
         tracing::warn!(%error, "could not start the thread for conversions");
-        sleep(SILENCE_OF_DOWN_MAX).await;
+        sleep(THREAD_RETRY_PAUSE).await;
     }
 }
 
+/// Starts a runner for each of this node's conversions, and watches the other conversions for silence.
 async fn supervise(shared: Arc<SharedServices>, driver: Arc<Driver>, worker: Worker) {
     let mut changes = shared.buckets.conversions();
+    // The tasks of this node's runners, by the id of their conversion.
     let mut runners: BTreeMap<u64, JoinHandle<()>> = BTreeMap::new();
-    // Each conversion, and since when it has been as it is.
+    // The state of each bucket's conversion, and when this node first saw that state.
     let mut seen: BTreeMap<String, (Conversion, Now)> = BTreeMap::new();
+
     loop {
         let conversions = changes.borrow_and_update().clone();
         runners.retain(|_, runner| !runner.is_finished());
@@ -58,25 +74,31 @@ async fn supervise(shared: Arc<SharedServices>, driver: Arc<Driver>, worker: Wor
 
         for (name, conversion) in &conversions {
             let now = shared.clock.now();
-            let (_, since) = *seen.entry(name.clone()).or_insert((*conversion, now));
+            let (_, unchanged_since) = *seen.entry(name.clone()).or_insert((*conversion, now));
 
             if conversion.runner != shared.node {
-                take_over_if_silent(&shared, &driver, name, *conversion, now - since).await;
-            } else if !runners.contains_key(&conversion.id) && (driver.newest_view)().is_some() {
+                take_over_if_silent(&shared, &driver, name, *conversion, now - unchanged_since).await;
+                continue;
+            }
+
+            let is_running = runners.contains_key(&conversion.id);
+            if !is_running && (driver.newest_view)().is_some() {
                 let order = shared.conversions.orders.lock().remove(&conversion.id);
                 let runner = Runner::new(shared.clone(), driver.clone(), name.clone(), conversion.id);
                 runners.insert(conversion.id, rondo_host::spawn(worker.work(runner.run(order))));
             }
         }
 
+        // Silence causes no change to wake up for, so poll while there are conversions.
         let pause = if conversions.is_empty() { Duration::MAX } else { INTERVAL };
-        if matches!(timeout(pause, changes.changed()).await, Ok(Err(_))) {
+        let is_shutting_down = matches!(timeout(pause, changes.changed()).await, Ok(Err(_)));
+        if is_shutting_down {
             return;
         }
     }
 }
 
-/// Only voters try that, so that a large cluster does not flood them with edits.
+/// Makes this node the runner of a conversion whose entry has been `seen` unchanged for too long.
 async fn take_over_if_silent(
     shared: &SharedServices,
     driver: &Driver,
@@ -85,18 +107,27 @@ async fn take_over_if_silent(
     silence: Duration,
 ) {
     let Some(view) = (driver.newest_view)() else { return };
+
     let patience = if is_serving(&view, seen.runner) { SILENCE_MAX } else { SILENCE_OF_DOWN_MAX };
-    if silence < patience || !view.topology().voters().contains(&shared.node) {
+    if silence < patience {
+        return;
+    }
+
+    // Only voters take over, so that a large cluster does not flood them with edits.
+    if !view.topology().voters().contains(&shared.node) {
         return;
     }
 
     reached("conversions taken over");
-    let (bucket, defaults, node) = (name.to_owned(), shared.buckets.chosen(), shared.node);
-    let edit = shared.membership.edit(move |entries, writes| {
-        Entry::read(&bucket, &defaults, entries).take_over(&seen, node, writes);
+    let bucket = name.to_owned();
+    let defaults = shared.buckets.chosen();
+    let node = shared.node;
+    let editing = shared.membership.edit(move |entries, writes| {
+        BucketEntry::read(&bucket, &defaults, entries).take_over(&seen, node, writes);
         Ok(())
     });
-    if let Err(error) = edit.await {
+
+    if let Err(error) = editing.await {
         tracing::debug!(bucket = name, %error, "could not take over a conversion");
     }
 }
