@@ -1,5 +1,13 @@
-//! The operations that the HTTP router and other nodes can call. Each worker thread has its own [`Service`] and
-//! connections to peers.
+//! The operations that the HTTP router and other nodes can call.
+//!
+//! Each worker thread has its own [`Service`], with its own connections to peers. Everything else is in the
+//! [`SharedServices`], of which a node has one. This file has the questions about the node's state, such as its
+//! readiness. The submodules add the operations to `Service`, by subject:
+//!
+//! - Data: `objects.rs` for eventual buckets, `registers.rs` for linearizable ones, and `listings.rs`.
+//! - Buckets: `bucket_change.rs`, `conversion.rs`, `defaults.rs` and `losses.rs`.
+//! - The cluster: `admin.rs` for its members, `stopping.rs` for drains, and `access.rs` for access tokens.
+//! - Other nodes: `peer.rs` serves their requests, and `notices.rs` and `deletes.rs` broadcast to them.
 
 mod access;
 pub(crate) mod admin;
@@ -79,7 +87,7 @@ pub(crate) struct SharedServices {
     pub(crate) stability: Arc<StabilityDriver>,
     pub(crate) usage: Arc<UsageCounter>,
     pub(crate) backups: Arc<Backups>,
-    /// Says how this node is.
+    /// Builds this node's status reports.
     pub(crate) reporter: Arc<Reporter>,
     pub(crate) history: EventLog,
     pub(crate) notices: Arc<Notices>,
@@ -89,21 +97,24 @@ pub(crate) struct SharedServices {
     pub(crate) scrubber: Arc<Scrubber>,
     pub(crate) workers: Workers,
     pub(crate) transactions: Arc<Transactions>,
-    /// Makes and checks causal contexts. Set when the cluster is formed, and again when its secret changes.
+    /// Makes and checks the `Rondo-Context` tokens, which are not access tokens. Set when the cluster is formed, and
+    /// again when its secret changes.
     pub(crate) tokens: ArcSwapOption<ContextTokens>,
     /// Readiness, as `/readyz` reports it.
     pub(crate) readiness: watch::Receiver<Readiness>,
-    /// Whether this node is known to be cut off from a majority that works.
+    /// Whether a third party has reported that this node is cut off. See [`Service::set_cut_off`].
     pub(crate) is_cut_off: AtomicBool,
     /// Measurements for the estimate of staleness.
     pub(crate) staleness: Estimator,
 }
 
-/// The node, as the HTTP router sees it. It carries out requests on data (`request.rs`), and lends out its other parts.
+/// The node, as the HTTP router of one worker sees it. It runs requests on data, and gives access to the node's other
+/// parts.
 pub struct Service {
     pub(crate) shared: Arc<SharedServices>,
+    /// Coordinates this worker's requests, and owns its connections to peers.
     pub(crate) driver: Arc<Driver>,
-    /// The operations of this worker.
+    /// Counts this worker's operations by bucket, key and access token.
     pub(crate) tally: Arc<Tally>,
 }
 
@@ -125,7 +136,7 @@ impl Service {
         self.shared.clock.now()
     }
 
-    /// The time of most members, in µs since 1970.
+    /// The wall-clock time on which most members agree, in µs since 1970.
     pub fn wall_us(&self) -> u64 {
         self.driver.local.store().clock().now_us()
     }
@@ -142,7 +153,7 @@ impl Service {
 
     /// The cluster's id. `None` until the cluster is formed.
     pub fn cluster_id(&self) -> Option<u128> {
-        self.shared.membership.now().bootstrap_record.as_ref().map(|bootstrap_record| bootstrap_record.cluster)
+        self.shared.membership.now().bootstrap_record.as_ref().map(|record| record.cluster)
     }
 
     /// This node's id.
@@ -155,7 +166,7 @@ impl Service {
         self.shared.membership.now().members.to_vec()
     }
 
-    /// Whether the node is ready to serve requests. A member that leaves still serves, but clients should go elsewhere.
+    /// Whether clients should send requests to this node. A leaving member still serves them, but is not ready.
     pub fn readiness(&self) -> Readiness {
         let readiness = self.shared.readiness.borrow().clone();
         if readiness != Readiness::Ready {
@@ -172,10 +183,11 @@ impl Service {
         if self.shared.is_cut_off.load(Ordering::Relaxed) {
             return Readiness::Waiting("a connection to the other members: this node is cut off from them".into());
         }
+
         Readiness::Ready
     }
 
-    /// Every response asks this, so it borrows the view instead of cloning it.
+    /// Whether this node is leaving the cluster. This runs for every response, so it does not clone the view.
     fn is_leaving(&self) -> bool {
         let published = self.shared.membership.now();
         let member = published.view.as_ref().and_then(|view| view.topology().member(self.shared.node));
@@ -187,12 +199,16 @@ impl Service {
         self.shared.is_cut_off.load(Ordering::Relaxed) || self.is_isolated()
     }
 
-    /// Small packets show that the other members are alive, so this node needs no third party to know that it is cut off.
+    /// Whether only small packets reach the other members. Those packets show that the members are alive, so this node
+    /// can tell without a third party that it is the one that is cut off.
     fn is_isolated(&self) -> bool {
         self.shared.membership.health.verdict().is_isolated(self.shared.node)
     }
 
-    /// Records whether the members that this node cannot reach are alive. Only a third party, such as Kubernetes, can tell.
+    /// Records whether this node is cut off, which means that the members that it cannot reach are alive.
+    ///
+    /// A node cannot tell by itself whether it is cut off or the last one alive. It takes a third party, such as the
+    /// Kubernetes API server.
     pub fn set_cut_off(&self, is_cut_off: bool) {
         let was_cut_off = self.shared.is_cut_off.swap(is_cut_off, Ordering::Relaxed);
         if is_cut_off && !was_cut_off {
@@ -225,15 +241,25 @@ impl Service {
         self.shared.buckets.get(name)
     }
 
-    /// The N of a bucket in this view. It follows the property `n` by a resize.
+    /// The N that is in force for a bucket in this view. It differs from the property `n` until a resize has finished.
     pub fn replication(&self, view: &View, bucket: &str) -> Replication {
         view.replication(bucket, self.bucket(bucket).first_n())
     }
 
-    /// The level for a request. A number is meant for the property `n`, so it becomes a word until a resize has reached that.
+    /// The R or W to use for a request that asks for `level`.
+    ///
+    /// A numeric level is meant for the bucket's property `n`. While a resize has yet to reach that N, the number is
+    /// replaced by the named level that means the same for any N, such as `quorum`.
     pub fn level(&self, name: &str, bucket: &Bucket, level: ConsistencyLevel) -> ConsistencyLevel {
-        let view = (level.for_any_n(bucket.n) != level).then(|| self.view()).flatten();
-        view.map_or(level, |view| level_in_force(&view, name, bucket, level))
+        let suits_any_n = level.for_any_n(bucket.n) == level;
+        if suits_any_n {
+            return level;
+        }
+
+        match self.view() {
+            Some(view) => level_in_force(&view, name, bucket, level),
+            None => level,
+        }
     }
 
     /// Waits until the cluster moves data between its members. Returns at once if it already does.
@@ -267,12 +293,12 @@ impl Service {
         &self.shared.access
     }
 
-    /// Changes of the members, and upgrades.
+    /// Membership changes and upgrades.
     pub fn admin(&self) -> &Admin {
         &self.shared.admin
     }
 
-    /// The comparisons with other nodes.
+    /// Background repair, which compares this node's data with other replicas.
     pub fn anti_entropy(&self) -> &Arc<AntiEntropy> {
         &self.shared.anti_entropy
     }
@@ -312,7 +338,7 @@ impl Service {
         &self.shared.watches
     }
 
-    /// Judges the health of the cluster.
+    /// Evaluates the health of the cluster.
     pub fn observer(&self) -> Observer<'_> {
         Observer {
             node: self.shared.node,
@@ -327,7 +353,7 @@ impl Service {
         }
     }
 
-    /// What all members do.
+    /// Collects the status reports of all members.
     pub fn overview(&self) -> Overview<'_> {
         Overview { reporter: &self.shared.reporter, driver: &self.driver }
     }

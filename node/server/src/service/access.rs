@@ -1,4 +1,7 @@
-//! Who may use this node, and the record of what they did.
+//! Authentication, changes of access tokens, and the audit log, as the HTTP server uses them.
+//!
+//! A token is checked against this node's table, without any message. Creating, replacing or revoking a token is an
+//! edit of the catalogue, on which the voters decide. `catalogue/access.rs` has the table and the edits.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,8 +23,9 @@ pub struct Access {
     pub(crate) given_up: Vec<&'static str>,
     pub(crate) audit: AuditLog,
     pub(crate) membership: Membership,
-    /// Has the clock by which tokens expire.
+    /// Needed only for its wall clock, by which tokens expire.
     pub(crate) store: Arc<Store>,
+    /// The monotonic clock, for the audit log.
     pub(crate) clock: Clock,
 }
 
@@ -31,19 +35,25 @@ impl Access {
         self.requires_tokens
     }
 
-    /// What this node gave up although other machines reach it: TLS, access tokens, TLS between nodes, or nothing.
+    /// The protections that this node runs without, although other machines can reach it: any of TLS, access tokens and
+    /// TLS between nodes.
     pub fn given_up(&self) -> &[&'static str] {
         &self.given_up
     }
 
     /// Finds the sender that an access token belongs to.
     pub fn sender(&self, token: &str) -> Result<Arc<Sender>, TokenRefused> {
-        self.tokens.find(token, self.store.clock().now_us() / 1_000_000)
+        self.tokens.find(token, self.now_s())
     }
 
     /// Checks that the access token of a long request is still valid.
     pub fn confirm(&self, sender: &Sender) -> Result<(), TokenRefused> {
-        self.tokens.confirm(sender, self.store.clock().now_us() / 1_000_000)
+        self.tokens.confirm(sender, self.now_s())
+    }
+
+    /// The wall-clock time, in seconds since 1970.
+    fn now_s(&self) -> u64 {
+        self.store.clock().now_us() / 1_000_000
     }
 
     /// All access tokens, in order of their names.
@@ -66,26 +76,32 @@ impl Access {
         self.change(TokenChange::restore(name, hash, grant)).await
     }
 
-    /// Revokes an access token on every node. Returns those that have confirmed it, or `None` if there is no such token.
+    /// Revokes an access token on every node. Returns the members that have confirmed the revocation, or `None` if
+    /// there is no such token.
     pub async fn revoke_token(&self, name: &str) -> Result<Option<BTreeSet<NodeId>>, BucketError> {
         self.edit(TokenChange::Revoke(name.into())).await
     }
 
+    /// Like [`edit`](Self::edit), but only returns whether anything has changed.
     async fn change(&self, change: TokenChange) -> Result<bool, BucketError> {
         Ok(self.edit(change).await?.is_some())
     }
 
+    /// Makes a change in the catalogue. Returns the members that have it in force, or `None` if nothing had to change.
     async fn edit(&self, change: TokenChange) -> Result<Option<BTreeSet<NodeId>>, BucketError> {
         let version = self.membership.now().view.as_ref().ok_or(BucketError::NotServing)?.cluster_version();
         let random = rondo_host::random();
-        let edited = self.membership.edit(move |entries, writes| {
+
+        let editing = self.membership.edit(move |entries, writes| {
             *writes = change.entries(entries, random)?;
             if version >= ClusterVersion::ENDED_TOKENS {
                 revocations::note(entries, writes);
             }
             Ok(!writes.is_empty())
         });
-        edited.await.map(|(has_changed, confirmed)| has_changed.then_some(confirmed))
+
+        let (has_changed, confirmed_by) = editing.await?;
+        if has_changed { Ok(Some(confirmed_by)) } else { Ok(None) }
     }
 
     /// Adds an entry to the audit log.

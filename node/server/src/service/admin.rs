@@ -1,4 +1,8 @@
-//! What an operator can ask of the cluster: changes of its members, and what they move.
+//! An operator's requests about the cluster: membership changes, recovery from lost members, upgrades, and the
+//! progress of partition transfers.
+//!
+//! [`Admin`] checks what it can locally, such as whether the data would fit on the disks, and passes the request on to
+//! the membership task. The `plan` methods compute the effects of a request without making it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,12 +21,12 @@ use crate::membership::{Membership, UpgradeCommand, UpgradeError};
 use crate::observe::forecast::{Count, Forecaster, Growth, Proposal, SpaceCheck};
 use crate::problem::DoesNotFit;
 
-/// What a change would move.
+/// The data that a membership change would move.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MovePlan {
-    /// The numbers of partitions that each member would receive, give up and own, sorted by id.
+    /// The numbers of partitions that each member would receive, give up and then store, sorted by id.
     pub nodes: Vec<NodePlan>,
-    /// What that would do to their disks. A member may be missing if nothing would move to or from it.
+    /// How each member's disk usage would change. A member may be missing if nothing would move to or from it.
     pub growth: BTreeMap<NodeId, Growth>,
 }
 
@@ -49,16 +53,18 @@ impl Admin {
     /// Requests a change of the members. The cluster carries it out in the background. `by` names who asked, for the
     /// event history.
     pub async fn request_change(&self, change: Change, by: String, space: SpaceCheck) -> Result<(), ChangeError> {
-        // `stay` is the way out of a leave that has stalled, and the member held that data a moment ago.
-        if space == SpaceCheck::Enforce
-            && !matches!(change, Change::Stay(_))
-            && let Err(does_not_fit) = self.check_space(Proposal::of_members(vec![change.clone()])).await
-        {
-            // Any other reason comes first, because more space would not help then.
+        // `stay` cancels a leave, so it is the way out of one that has stalled. It needs no check of the space, because
+        // the member held that data a moment ago.
+        let is_stay = matches!(change, Change::Stay(_));
+        let checks_space = space == SpaceCheck::Enforce && !is_stay;
+
+        if checks_space && let Err(does_not_fit) = self.check_space(Proposal::of_members(vec![change.clone()])).await {
+            // If the change is refused for another reason too, report that one, because more space would not help.
             let view = self.membership.now().view.clone().ok_or(ChangeError::NotServing)?;
             self.allowed_plan(&view, &[change])?;
             return Err(does_not_fit.into());
         }
+
         self.membership.request(RequestedChange { change, by }).await
     }
 
@@ -66,15 +72,24 @@ impl Admin {
     pub async fn plan(&self, changes: &[Change]) -> Result<MovePlan, ChangeError> {
         let view = self.membership.now().view.clone().ok_or(ChangeError::NotServing)?;
         let Plan { nodes } = self.allowed_plan(&view, changes)?;
-        let forecast = self.forecaster.forecast(&view, Proposal::of_members(changes.into()), Count::Fresh).await;
+
+        let proposal = Proposal::of_members(changes.into());
+        let forecast = self.forecaster.forecast(&view, proposal, Count::Fresh).await;
         Ok(MovePlan { nodes, growth: forecast.members })
     }
 
+    /// Computes the partitions that these changes would move, or the reason why the cluster would refuse them.
     fn allowed_plan(&self, view: &View, changes: &[Change]) -> Result<Plan, ChangeError> {
         let factors = self.buckets.in_force();
         let plan = view.topology().plan(changes, &factors)?;
-        changes.iter().try_for_each(|change| check_liveness(view, change))?;
-        changes.iter().try_for_each(|change| view.topology().check_majorities(changes, change, &factors))?;
+
+        for change in changes {
+            check_liveness(view, change)?;
+        }
+        for change in changes {
+            view.topology().check_majorities(changes, change, &factors)?;
+        }
+
         Ok(plan)
     }
 
@@ -83,14 +98,15 @@ impl Admin {
         self.check_space_by(proposal, Count::Fresh).await
     }
 
-    /// Like [`check_space`](Self::check_space), for these members to leave. It is cheap enough to repeat every few seconds.
+    /// Checks that the data would fit if these members left. Unlike [`check_space`](Self::check_space), it reuses
+    /// recent counts of the data, so it is cheap enough to call every few seconds.
     pub async fn check_space_without(&self, leaving: Vec<NodeId>) -> Result<(), DoesNotFit> {
         let leaves = leaving.into_iter().map(Change::Leave).collect();
         self.check_space_by(Proposal::of_members(leaves), Count::Recent).await
     }
 
     async fn check_space_by(&self, proposal: Proposal, count: Count) -> Result<(), DoesNotFit> {
-        // A node that does not serve refuses the change itself.
+        // Without a view there is nothing to check, and the request for the change will be refused anyway.
         let Some(view) = self.membership.now().view.clone() else { return Ok(()) };
         self.forecaster.check(&view, proposal, count).await
     }
@@ -98,17 +114,19 @@ impl Admin {
     /// Computes what would be lost if the cluster went on without these members. Changes nothing.
     pub fn plan_recovery(&self, lost: &BTreeSet<NodeId>) -> Result<Recovery, RecoverRefused> {
         let view = self.membership.now().view.clone().ok_or(RecoverRefused::Interrupted)?;
-        let survivors = survivors(view.topology(), lost, |node| view.liveness(node) == Liveness::Down)?;
+        let is_down = |node| view.liveness(node) == Liveness::Down;
+        let survivors = survivors(view.topology(), lost, is_down)?;
         Ok(view.topology().recover(&survivors, 0)?)
     }
 
-    /// Continues without members that are lost for good, with their data (G16). Returns once every survivor has agreed.
+    /// Lets the cluster continue without members that are lost for good, and gives up their data. Returns once every
+    /// surviving member has agreed (G16).
     pub async fn recover(&self, lost: BTreeSet<NodeId>, by: String) -> Result<Recovery, RecoverRefused> {
         tracing::warn!(?lost, by, "recovery requested: the cluster will continue without these members");
         self.membership.recover(lost, by).await
     }
 
-    /// Holds or finishes an upgrade. That is durable when this returns.
+    /// Holds or finishes an upgrade. The command is durable when this returns.
     pub async fn command_upgrade(&self, command: UpgradeCommand, by: &str) -> Result<(), UpgradeError> {
         tracing::info!(?command, by, "an operator sent an upgrade command");
         self.membership.command_upgrade(command).await
@@ -119,16 +137,20 @@ impl Admin {
         self.transfers.progress()
     }
 
-    /// The transfers of all members that answer within a second.
+    /// The transfers of all members that respond within a second, sorted by id.
     pub async fn transfers(&self) -> Vec<MemberTransfers> {
-        let this = MemberTransfers { node: self.node, progress: self.own_transfers() };
+        let own = MemberTransfers { node: self.node, progress: self.own_transfers() };
+
         let members = self.membership.now().members.clone();
-        let others = members.iter().map(|member| member.id).filter(|&node| node != this.node);
-        let asked = self.peers.ask_each(others, |peers, node| async move {
-            peers.send::<TransfersMessage>(node, &()).await.map(|progress| MemberTransfers { node, progress })
+        let others = members.iter().map(|member| member.id).filter(|&node| node != own.node);
+        let requests = self.peers.ask_each(others, |peers, node| async move {
+            let progress = peers.send::<TransfersMessage>(node, &()).await?;
+            Some(MemberTransfers { node, progress })
         });
-        let answers = asked.join_all().await;
-        let mut all: Vec<_> = answers.into_iter().flatten().chain([this]).collect();
+        let responses = requests.join_all().await;
+
+        let mut all: Vec<_> = responses.into_iter().flatten().collect();
+        all.push(own);
         all.sort_by_key(|member| member.node);
         all
     }

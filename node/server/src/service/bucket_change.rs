@@ -1,7 +1,16 @@
 //! Changes the properties of a bucket (docs/decisions/0060-the-catalogue.md).
 //!
-//! Most changes are one edit of the catalogue. Another mode, and another N without a resize, need an empty bucket. It is
-//! fenced first, so that it stays empty until the change is decided. `rules.rs` has the edits, without I/O.
+//! Most changes are one edit of the catalogue. But some depend on whether the bucket is empty. Another mode, or a
+//! switch to or from documents, is refused if the bucket has a key. Another N takes effect at once in an empty bucket,
+//! and otherwise needs a resize, which moves data. Such a change takes four steps:
+//!
+//! 1. List the bucket. If it does not seem empty, skip to step 4, so that its clients notice nothing.
+//! 2. Fence the bucket with an edit of the catalogue. A member that has the fence accepts no writes to the bucket.
+//! 3. List the bucket again, counting only the members that have confirmed the fence.
+//! 4. Make or refuse the change, and lift the fence, in one edit.
+//!
+//! If another client changes the bucket meanwhile, the steps start again. If this node fails after step 2, the other
+//! nodes lift the fence after a timeout. This file does the I/O, and `rules.rs` computes the edits.
 
 mod request;
 pub(super) mod rules;
@@ -12,7 +21,7 @@ use std::time::Duration;
 
 use rondo_coordinator::{Bucket, ConsistencyLevel, Indexes, ListAnswer, ListRequest, QuorumKind};
 use rondo_ring::topology::Role;
-use rondo_ring::{ClusterVersion, KeyGroup, NodeId, View};
+use rondo_ring::{ClusterVersion, KeyGroup, NodeId, ReplicationFactor, View};
 use rondo_simulation::{mutant, reached};
 use serde_json::{Map, Value};
 
@@ -23,24 +32,25 @@ use crate::observe::forecast::{Proposal, Resize, SpaceCheck};
 use crate::request::drive::Driver;
 use crate::service::{Service, SharedServices};
 pub use request::{BucketRequest, ChangedBucket};
-use rules::{Change, Content, Finding, Need, Step};
+use rules::{Change, ChangeStep, Content, Examination, Precondition};
 
 /// How often a bucket is examined if other clients change it meanwhile.
 const ATTEMPTS_MAX: usize = 4;
 /// The time for one listing that finds out whether a bucket is empty.
 const LISTING_MAX: Duration = Duration::from_secs(5);
-/// After this time, every node lifts a fence. The one that has set it may have failed.
+/// A fence that lasts this long is abandoned: the node that set it may have failed, so any node lifts it.
 const FENCE_MAX: Duration = Duration::from_secs(12);
-/// Interval at which a node looks for such fences.
+/// Interval at which a node looks for abandoned fences.
 const FENCE_INTERVAL: Duration = Duration::from_secs(1);
 /// The time in which gossip takes an entry of the registry to every node that is up.
-const SPREADING: Duration = Duration::from_secs(1);
+const REGISTRY_SPREAD_TIME: Duration = Duration::from_secs(1);
 
 impl Service {
-    /// Changes these properties of a bucket, or resets all. Returns all properties after the change. A majority of the voters
-    /// has them then, and they are in force on the members that answer.
+    /// Changes these properties of a bucket, or with `None` resets all of them. Returns all properties after the
+    /// change. By then a majority of the voters has stored them, and they are in force on the members that respond.
     pub async fn set_bucket(&self, name: &str, fields: Option<Map<String, Value>>) -> Result<Bucket, BucketError> {
-        Ok(self.change_bucket(name, fields.into(), SpaceCheck::Enforce).await?.after)
+        let changed = self.change_bucket(name, fields.into(), SpaceCheck::Enforce).await?;
+        Ok(changed.after)
     }
 
     /// Like [`set_bucket`](Self::set_bucket), for any change.
@@ -54,25 +64,32 @@ impl Service {
         if KeyGroup::applies_to(name) && view.cluster_version() < ClusterVersion::GROUPS {
             return Err(BucketError::NoGroupsYet);
         }
-        let (defaults, resized) = (self.buckets().chosen(), view.topology().resized(name));
-        let (now_us, last_loss) = (self.wall_us(), view.topology().losses().iter().max().copied().unwrap_or(0));
-        let change = Arc::new(Change { name: name.into(), request, defaults, resized, now_us, last_loss });
+
+        let change = Arc::new(Change {
+            name: name.into(),
+            request,
+            defaults: self.buckets().chosen(),
+            resized: view.topology().resized(name),
+            now_us: self.wall_us(),
+            last_loss: view.topology().losses().iter().max().copied().unwrap_or(0),
+        });
+
         check_known_to_all(&change, &self.bucket(name), view.cluster_version())?;
         if space == SpaceCheck::Enforce {
             self.check_space_for(&change).await?;
         }
 
-        let changing =
-            Changing { membership: self.shared.membership.clone(), driver: self.driver.clone(), view, change };
-        // In a task of its own, so that a client that disconnects leaves no fence.
-        rondo_host::spawn(changing.run()).await.map_err(|_| BucketError::Storage("shutting down".into()))?
+        // The change runs in a task of its own, so that a client that disconnects leaves no fence behind.
+        let task = ChangeTask { membership: self.shared.membership.clone(), driver: self.driver.clone(), view, change };
+        rondo_host::spawn(task.run()).await.map_err(|_| BucketError::Storage("shutting down".into()))?
     }
 
-    /// Whether a majority of the replicas shows a key in the bucket. False if they do not answer in time.
+    /// Whether a majority of the replicas shows a key in the bucket. False if they do not respond in time.
     pub async fn shows_keys(&self, name: &str) -> bool {
         let Some(view) = self.view() else { return false };
-        let (driver, view) = (&self.driver, &view);
-        let listing = listing(driver, name, &self.bucket(name), ConsistencyLevel::Quorum);
+        let view = &view;
+        let driver = &self.driver;
+        let listing = first_key_listing(driver, name, &self.bucket(name), ConsistencyLevel::Quorum);
 
         let page_after = |after| {
             let request = ListRequest { after, ..listing.clone() };
@@ -84,108 +101,166 @@ impl Service {
     /// Refuses a higher N whose replicas would not fit on the disks.
     async fn check_space_for(&self, change: &Change) -> Result<(), BucketError> {
         let current = self.bucket(&change.name);
-        // The edit refuses an invalid change, by the latest properties.
+
+        // An invalid change is left for the edit to refuse, because only the edit sees the latest properties.
         let Ok(wanted) = change.wanted(&current, &change.defaults) else { return Ok(()) };
         if wanted.n <= current.n {
             return Ok(());
         }
 
         let resize = Some(Resize::Bucket(change.name.clone(), wanted.n));
-        self.admin().check_space(Proposal { changes: Vec::new(), resize }).await.map_err(BucketError::NoSpace)
+        let proposal = Proposal { changes: Vec::new(), resize };
+        self.admin().check_space(proposal).await.map_err(BucketError::NoSpace)
     }
 }
 
 /// Refuses the properties that members of an earlier release would ignore.
 fn check_known_to_all(change: &Change, current: &Bucket, version: ClusterVersion) -> Result<(), BucketError> {
-    // Only the edit knows which other indexes the bucket has, so a single one is judged by itself.
+    // Only the edit knows which other indexes the bucket has, so a change of a single index is checked without them.
     let current = &Bucket { indexes: Indexes::new(), ..current.clone() };
-    let (Ok(Some(fields)), Ok(wanted)) = (change.request.fields(current), change.wanted(current, &change.defaults))
-    else {
-        return Ok(());
-    };
+
+    // A reset sets no property, and an invalid change is left for the edit to refuse.
+    let Ok(Some(fields)) = change.request.fields(current) else { return Ok(()) };
+    let Ok(wanted) = change.wanted(current, &change.defaults) else { return Ok(()) };
 
     let errors = wanted.refused_in(version, &fields);
     if errors.is_empty() { Ok(()) } else { Err(BucketError::Refused(errors)) }
 }
 
-struct Changing {
+/// Carries out one change, in the steps that the top of this file lists.
+struct ChangeTask {
     membership: Membership,
     driver: Arc<Driver>,
+    /// The view at the time of the request. It is only used if the node has no current one.
     view: Arc<View>,
     change: Arc<Change>,
 }
 
-impl Changing {
+impl ChangeTask {
     async fn run(self) -> Result<ChangedBucket, BucketError> {
-        let mut before = Bucket::clone(&self.driver.buckets.get(&self.change.name));
+        let mut bucket = Bucket::clone(&self.driver.buckets.get(&self.change.name));
+
         for _ in 0..ATTEMPTS_MAX {
-            let (finding, change) = (self.examine(before).await?, self.change.clone());
+            let examination = self.examine(bucket).await?;
+
+            let change = self.change.clone();
             let finishing = self.membership.edit(move |entries, writes| {
-                change.finish(&finding, entries, writes).map(|step| (step, change.current(entries)))
+                let step = change.finish(&examination, entries, writes)?;
+                Ok((step, change.current(entries)))
             });
-            let ((step, replaced), _) = finishing.await?;
+            let ((step, before), _) = finishing.await?;
+
             match step {
-                Step::Done(after) => return Ok(ChangedBucket { before: replaced, after }),
-                Step::Spreading(after) => {
-                    tokio::time::sleep(SPREADING).await;
-                    return Ok(ChangedBucket { before: replaced, after });
+                ChangeStep::Done(after) => return Ok(ChangedBucket { before, after }),
+                ChangeStep::AwaitGossip(after) => {
+                    tokio::time::sleep(REGISTRY_SPREAD_TIME).await;
+                    return Ok(ChangedBucket { before, after });
                 }
-                Step::Examine(current) => before = current,
+                ChangeStep::ExamineAgain(current) => bucket = current,
             }
         }
+
         Err(BucketError::Contended)
     }
 
-    /// Finds out what the change must know of the bucket. One with data is never fenced, so its clients notice nothing.
-    async fn examine(&self, of: Bucket) -> Result<Finding, BucketError> {
-        let need = match self.change.need(&of, &self.change.defaults) {
-            // This node may not have heard of the last change of the indexes. The edit will tell.
-            Err(BucketError::IndexExists { .. } | BucketError::NoSuchIndex(_)) => Need::Nothing,
-            need => need?,
+    /// Finds out whether the bucket is empty, if the change depends on that. Only a bucket that seems empty is fenced.
+    async fn examine(&self, bucket: Bucket) -> Result<Examination, BucketError> {
+        let precondition = match self.change.precondition(&bucket, &self.change.defaults) {
+            Ok(precondition) => precondition,
+            // This node may not have heard of the last change of the indexes, so the edit decides on these errors.
+            Err(BucketError::IndexExists { .. } | BucketError::NoSuchIndex(_)) => Precondition::Nothing,
+            Err(error) => return Err(error),
         };
-        let content = self.content(need, &of, None).await;
+
+        let content = self.content(precondition, &bucket, None).await;
         if content != Content::Empty {
-            return Ok(Finding { of, fence: None, content });
+            return Ok(Examination { bucket, fence: None, content });
         }
-        let (change, id, before) = (self.change.clone(), rondo_host::random(), of.clone());
-        let (fence, fenced) =
-            self.membership.edit(move |entries, writes| change.fence(&before, id, entries, writes)).await?;
-        let trusts_first_look = fence.is_none() || mutant("looks only before the fence");
-        let content = if trusts_first_look { content } else { self.content(need, &of, Some(&fenced)).await };
-        Ok(Finding { of, fence, content })
+
+        let change = self.change.clone();
+        let fence_id = rondo_host::random();
+        let examined = bucket.clone();
+        let fencing = self.membership.edit(move |entries, writes| change.fence(&examined, fence_id, entries, writes));
+        let (fence, fenced_members) = fencing.await?;
+
+        if fence.is_none() {
+            return Ok(Examination { bucket, fence, content });
+        }
+        if mutant("looks only before the fence") {
+            return Ok(Examination { bucket, fence, content });
+        }
+
+        // A client may have written a key between the first listing and the fence.
+        let content = self.content(precondition, &bucket, Some(&fenced_members)).await;
+        Ok(Examination { bucket, fence, content })
     }
 
-    /// `fenced`: the members whose answers count, because they take no more writes.
-    async fn content(&self, need: Need, bucket: &Bucket, fenced: Option<&BTreeSet<NodeId>>) -> Content {
+    /// Lists the bucket, as thoroughly as the precondition demands.
+    ///
+    /// `fenced` is `None` before the fence. Afterwards it has the members that have confirmed the fence. Only their
+    /// responses count, because the others may still accept writes.
+    async fn content(&self, precondition: Precondition, bucket: &Bucket, fenced: Option<&BTreeSet<NodeId>>) -> Content {
         let view = self.newest_view();
         let mut members = view.topology().members().iter().filter(|member| member.role != Role::Lost);
         let are_all_fenced = fenced.is_some_and(|fenced| members.all(|member| fenced.contains(&member.id)));
-        match need {
-            Need::Nothing => Content::Unknown,
-            // A member that lacks the fence would go on writing to the old replicas.
-            Need::NothingToMove(_) if fenced.is_some() && !are_all_fenced => Content::Unknown,
-            // Followers need the rows of deleted keys, which no listing shows.
-            Need::NothingToMove(_) if bucket.keep_changes.is_some() => Content::Unknown,
-            // Any replica may have the only copy, or have missed a delete. A future one may have rows of an earlier time.
-            Need::NothingToMove(n) => {
-                let widest = n.max(bucket.n).max(view.topology().n()).into();
-                let listing = ListRequest { n: widest, ..self.listing(bucket, ConsistencyLevel::All) };
-                let page = self.page(listing, fenced).await;
-                let is_empty = page.is_some_and(|page| !page.has_met_values && page.next.is_none());
-                if is_empty { Content::Empty } else { Content::Unknown }
+
+        match precondition {
+            Precondition::Nothing => Content::Unknown,
+            Precondition::NothingToMove(new_n) => {
+                // A member that lacks the fence would go on writing to the old replicas.
+                if fenced.is_some() && !are_all_fenced {
+                    return Content::Unknown;
+                }
+
+                // Followers of the change feed need the rows of deleted keys, which no listing shows.
+                if bucket.keep_changes.is_some() {
+                    return Content::Unknown;
+                }
+
+                let widest_n = new_n.max(bucket.n).max(view.topology().n());
+                if self.are_all_replicas_empty(bucket, widest_n, fenced).await {
+                    Content::Empty
+                } else {
+                    Content::Unknown
+                }
             }
-            Need::NoKey => {
-                let search = |r| self.search(self.listing(bucket, r), fenced);
-                let of_all = if are_all_fenced { search(ConsistencyLevel::All).await } else { Content::Unknown };
-                if of_all == Content::Unknown { search(ConsistencyLevel::Quorum).await } else { of_all }
+            Precondition::NoKey => {
+                // Ask all replicas if that can succeed. Otherwise a majority has to do, so that the mode can still be
+                // changed while a node is down.
+                if are_all_fenced {
+                    let content = self.find_key(bucket, ConsistencyLevel::All, fenced).await;
+                    if content != Content::Unknown {
+                        return content;
+                    }
+                }
+                self.find_key(bucket, ConsistencyLevel::Quorum, fenced).await
             }
         }
     }
 
-    async fn search(&self, listing: ListRequest, among: Option<&BTreeSet<NodeId>>) -> Content {
+    /// Whether none of the first `n` replicas of any partition has a value of the bucket. False if one does not
+    /// respond.
+    ///
+    /// Every replica is asked, because any of them may have the only copy of a value, or may have missed a delete. Even
+    /// a node that is not a replica under the present N may have rows from an earlier time.
+    async fn are_all_replicas_empty(
+        &self,
+        bucket: &Bucket,
+        n: ReplicationFactor,
+        among: Option<&BTreeSet<NodeId>>,
+    ) -> bool {
+        let listing = ListRequest { n: n.into(), ..self.listing(bucket, ConsistencyLevel::All) };
+        let Some(page) = self.page(listing, among).await else { return false };
+        !page.has_met_values && page.next.is_none()
+    }
+
+    /// Looks for any key of the bucket, at `r` replicas of each partition.
+    async fn find_key(&self, bucket: &Bucket, r: ConsistencyLevel, among: Option<&BTreeSet<NodeId>>) -> Content {
+        let listing = self.listing(bucket, r);
         first_key(|after| self.page(ListRequest { after, ..listing.clone() }, among)).await
     }
 
+    /// Fetches one page, from the members in `among` if that is set. `None` if it fails, or the deadline has passed.
     async fn page(&self, listing: ListRequest, among: Option<&BTreeSet<NodeId>>) -> Option<ListAnswer> {
         if self.driver.clock.now() >= listing.deadline {
             return None;
@@ -198,12 +273,12 @@ impl Changing {
     }
 
     fn listing(&self, bucket: &Bucket, r: ConsistencyLevel) -> ListRequest {
-        listing(&self.driver, &self.change.name, bucket, r)
+        first_key_listing(&self.driver, &self.change.name, bucket, r)
     }
 }
 
 /// The request for the first key of a bucket.
-fn listing(driver: &Driver, name: &str, bucket: &Bucket, r: ConsistencyLevel) -> ListRequest {
+fn first_key_listing(driver: &Driver, name: &str, bucket: &Bucket, r: ConsistencyLevel) -> ListRequest {
     ListRequest {
         bucket: name.into(),
         selection: Default::default(),
@@ -220,47 +295,71 @@ fn listing(driver: &Driver, name: &str, bucket: &Bucket, r: ConsistencyLevel) ->
     }
 }
 
-/// Asks for pages until one has a key, or an intent. A page can be empty although keys follow.
+/// Fetches pages until one has a key. A key that a transaction has locked counts too.
 async fn first_key<F: Future<Output = Option<ListAnswer>>>(page_after: impl Fn(Option<String>) -> F) -> Content {
     let mut after = None;
-    while let Some(mut page) = page_after(after).await {
-        match (page.items.pop().map(|item| item.key).or(page.locked), page.next) {
-            (Some(key), _) => return Content::Key(key),
-            (None, None) => return Content::Empty,
-            (None, next) => after = next,
+    loop {
+        let Some(mut page) = page_after(after).await else { return Content::Unknown };
+
+        let listed_key = page.items.pop().map(|item| item.key);
+        if let Some(key) = listed_key.or(page.locked) {
+            return Content::Key(key);
         }
+
+        // A page can be empty although keys follow, so only the last page shows that the bucket is empty.
+        if page.next.is_none() {
+            return Content::Empty;
+        }
+        after = page.next;
     }
-    Content::Unknown
 }
 
-/// Lifts the fences that no change follows, for as long as the process lives.
+/// A background task on every node, which lifts each fence that it has seen for [`FENCE_MAX`].
 pub(crate) async fn lift_abandoned_fences(shared: Arc<SharedServices>, worker: Worker) {
-    let mut seen = BTreeMap::new();
-    while !mutant("keeps abandoned fences") {
+    // When this node first saw each fence that is in force, by bucket and fence id.
+    let mut first_seen = BTreeMap::new();
+
+    loop {
+        if mutant("keeps abandoned fences") {
+            return;
+        }
+
         tokio::time::sleep(FENCE_INTERVAL).await;
         let now = shared.clock.now();
-        let since = |fence| seen.remove_entry(&fence).unwrap_or((fence, now));
-        seen = shared.buckets.fences().into_iter().map(since).collect();
-        for ((name, id), _) in seen.iter().filter(|(_, since)| now >= **since + FENCE_MAX) {
-            reached("abandoned fences");
-            let _job = worker.job();
-            let change = Change {
-                name: name.clone(),
-                request: BucketRequest::Reset,
-                defaults: shared.buckets.chosen(),
-                resized: None,
-                now_us: 0,
-                last_loss: 0,
-            };
-            let id = Some(*id);
-            if let Err(error) =
-                shared.membership.edit(move |entries, writes| Ok(change.lift(id, entries, writes))).await
-            {
-                worker.failed("could not lift the write fence of a bucket");
-                tracing::warn!(bucket = name, %error, "a change to the bucket was interrupted, so it does not accept \
-                    writes yet");
+
+        let fences = shared.buckets.fences();
+        first_seen.retain(|fence, _| fences.contains(fence));
+        for fence in fences {
+            first_seen.entry(fence).or_insert(now);
+        }
+
+        for ((name, fence_id), since) in &first_seen {
+            if now >= *since + FENCE_MAX {
+                lift_abandoned_fence(&shared, &worker, name, *fence_id).await;
             }
         }
+    }
+}
+
+async fn lift_abandoned_fence(shared: &SharedServices, worker: &Worker, name: &str, fence_id: u64) {
+    reached("abandoned fences");
+    let _job = worker.job();
+
+    // Lifting a fence uses only the name and the defaults. The request is never applied.
+    let change = Change {
+        name: name.into(),
+        request: BucketRequest::Reset,
+        defaults: shared.buckets.chosen(),
+        resized: None,
+        now_us: 0,
+        last_loss: 0,
+    };
+
+    let lifting = shared.membership.edit(move |entries, writes| Ok(change.lift(Some(fence_id), entries, writes)));
+    if let Err(error) = lifting.await {
+        worker.failed("could not lift the write fence of a bucket");
+        tracing::warn!(bucket = name, %error, "a change to the bucket was interrupted, so it does not accept \
+            writes yet");
     }
 }
 

@@ -1,7 +1,9 @@
-//! Deletes of many keys in the event history of all members.
+//! Records deletes of many keys (range deletes) in the event history of all members.
 //!
-//! An application may delete ranges all day. So only its first deletes of each minute get an event at once. The others share one
-//! at the end of that minute, which describes the largest of them: that is the one to look at after an accident.
+//! An application may delete ranges all day, so the events are limited for each sender. A sender's first delete begins
+//! a *period* of one minute. The first few deletes of the period get an event each, at once. The further ones share one
+//! event at the end of the period. That event describes the largest of them, which is the one to look at after an
+//! accident.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,10 +40,13 @@ pub struct RangeDelete {
 /// The deletes of one sender since the first one of its period.
 #[derive(Debug, Default)]
 struct Period {
-    single: usize,
-    /// The further ones: their number, their keys, and the largest.
-    requests: u64,
-    keys: u64,
+    /// The number of deletes that got an event of their own.
+    single_events: usize,
+    /// The number of further deletes, which share one event.
+    further_deletes: u64,
+    /// The number of keys that the further deletes have deleted.
+    further_keys: u64,
+    /// The further delete with the most keys.
     largest: Option<RangeDelete>,
 }
 
@@ -50,9 +55,10 @@ struct Period {
 pub(crate) struct RecentDeletes(Mutex<BTreeMap<String, Period>>);
 
 impl RangeDelete {
-    /// The detail of an event. [`Event`](crate::Event) finds the bucket and the range in it.
+    /// The text of an event. [`Event`](crate::Event) parses the bucket and the range out of it, so the format is fixed.
     fn detail(&self, remark: &str) -> String {
-        let (keys, end) = (counted(self.keys, "key", "keys"), if self.is_complete { "" } else { ", stopped early" });
+        let keys = counted(self.keys, "key", "keys");
+        let end = if self.is_complete { "" } else { ", stopped early" };
         format!("bucket {}, {keys}{end}{remark}: {}", self.bucket, self.range)
     }
 }
@@ -60,12 +66,13 @@ impl RangeDelete {
 impl Period {
     /// Counts a delete. Returns it if it gets an event of its own.
     fn add(&mut self, delete: RangeDelete) -> Option<RangeDelete> {
-        if self.single < SINGLE_MAX {
-            self.single += 1;
+        if self.single_events < SINGLE_MAX {
+            self.single_events += 1;
             return Some(delete);
         }
-        self.requests += 1;
-        self.keys += delete.keys;
+
+        self.further_deletes += 1;
+        self.further_keys += delete.keys;
         if self.largest.as_ref().is_none_or(|largest| largest.keys < delete.keys) {
             self.largest = Some(delete);
         }
@@ -74,9 +81,11 @@ impl Period {
 
     /// The detail and the sender of the event for the further deletes, if there were any.
     fn summary(self) -> Option<(String, String)> {
-        let (largest, requests) = (self.largest?, counted(self.requests, "further delete", "further deletes"));
-        let remark =
-            format!(", the largest of {requests} with {} in the last minute", counted(self.keys, "key", "keys"));
+        let largest = self.largest?;
+        let requests = counted(self.further_deletes, "further delete", "further deletes");
+        let keys = counted(self.further_keys, "key", "keys");
+
+        let remark = format!(", the largest of {requests} with {keys} in the last minute");
         Some((largest.detail(&remark), largest.by))
     }
 }
@@ -87,30 +96,44 @@ impl Service {
         if delete.keys == 0 {
             return;
         }
+
         let mut periods = self.shared.recent_deletes.0.lock();
-        let is_told_apart = periods.len() < SENDERS_MAX || periods.contains_key(&delete.by);
-        let sender = if is_told_apart { delete.by.clone() } else { String::new() };
-        if !periods.contains_key(&sender) {
+
+        // The senders beyond the limit share one period, under the empty name.
+        let has_own_period = periods.len() < SENDERS_MAX || periods.contains_key(&delete.by);
+        let sender = if has_own_period { delete.by.clone() } else { String::new() };
+
+        let begins_period = !periods.contains_key(&sender);
+        if begins_period {
             rondo_host::spawn(end_period(self.shared.clone(), sender.clone()));
         }
-        if let Some(delete) = periods.entry(sender).or_default().add(delete) {
+
+        let period = periods.entry(sender).or_default();
+        if let Some(delete) = period.add(delete) {
             rondo_host::spawn(publish(self.shared.clone(), delete.detail(""), delete.by));
         }
     }
 }
 
+/// Waits for the end of a sender's period, and publishes the event for its further deletes.
 async fn end_period(shared: Arc<SharedServices>, sender: String) {
     tokio::time::sleep(PERIOD).await;
+
     let period = shared.recent_deletes.0.lock().remove(&sender);
     if let Some((detail, by)) = period.and_then(Period::summary) {
         publish(shared, detail, by).await;
     }
 }
 
+/// Adds an event to the history of this node, and of the other members.
 async fn publish(shared: Arc<SharedServices>, detail: String, by: String) {
+    let Some(view) = shared.membership.now().view.clone() else { return };
+
     // Release 0.4.0 could read neither the file nor a page of the history with such an event.
-    let view = shared.membership.now().view.clone();
-    let Some(view) = view.filter(|view| view.cluster_version() >= ClusterVersion::DELETE_EVENTS) else { return };
+    if view.cluster_version() < ClusterVersion::DELETE_EVENTS {
+        return;
+    }
+
     let notice = Notice::Deleted { node: shared.history.node().into(), detail, by };
     shared.notices.take(&notice, shared.clock.now());
     shared.notices.tell(&view, &notice).await;

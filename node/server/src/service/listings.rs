@@ -1,4 +1,4 @@
-//! Where a client's listing or query begins.
+//! The entry points for a client's listing or index query. The HTTP server calls them once for each page.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,18 +10,24 @@ use crate::base::panics::vital;
 use crate::service::Service;
 
 impl Service {
-    /// Waits until a listing may ask for a page, but for no more than a third of its timeout.
-    pub async fn wait_for_page(&self, of_request: Duration) {
-        let _ = timeout(of_request / 3, self.driver.pages.wait_for_turn()).await;
+    /// Waits until this node has capacity to read another page, but for at most a third of the request's timeout.
+    ///
+    /// In an overload, listings queue here. If they queued for their pages instead, the replicas would seem to be late.
+    pub async fn wait_for_page(&self, request_timeout: Duration) {
+        let _ = timeout(request_timeout / 3, self.driver.pages.wait_for_turn()).await;
     }
 
     /// Returns a page of a bucket's keys. The trace is sent with every request to the peers.
     pub async fn list(&self, request: ListRequest, trace: Option<Arc<Trace>>) -> Result<ListAnswer, Failure> {
         let view = self.view().ok_or(Failure::Busy)?;
-        let (bucket, n) = (request.bucket.clone(), request.n.n());
-        let rule = self.driver.local.store().buckets().rule_of(&bucket);
+        let bucket = request.bucket.clone();
+        let n = request.n.n();
+        let rule_before = self.driver.local.store().buckets().rule_of(&bucket);
 
         let page = vital(self.driver.list(request, &view, None, trace.as_deref())).await;
-        self.driver.check_unconverted(&bucket, n, rule.readable_since()).and(page)
+
+        // A conversion drops the bucket's rows and writes them again, so a page that overlapped one may lack keys.
+        self.driver.check_unconverted(&bucket, n, rule_before.readable_since())?;
+        page
     }
 }

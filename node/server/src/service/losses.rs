@@ -1,7 +1,12 @@
 //! Linearizable buckets that have lost most copies of some keys (docs/decisions/0098-the-day-after-a-loss.md).
 //!
-//! The topology of the recovery closes such a bucket, and an entry of the catalogue opens it. A node that lags behind in the
-//! first still has the lost replicas, and one that lags behind in the second goes on refusing. So no lag hands out a number twice.
+//! A *recovery* lets the cluster continue without members that are gone for good. If they were a majority of a key's
+//! replicas, the key's counter could go back, and its lock could seem to be free. The bucket is then *lost*: it refuses
+//! requests until an operator accepts the loss.
+//!
+//! The recovery's topology closes the bucket, and the bucket's entry in the catalogue opens it again. A node can lag
+//! behind in either, and both cases are safe. With an old topology, it still needs the lost replicas for a quorum. With
+//! an old catalogue, it goes on refusing requests. So a lagging node never hands out a number twice.
 
 use rondo_simulation::reached;
 use serde_json::Value;
@@ -11,31 +16,42 @@ use crate::catalogue::error::BucketError;
 use crate::service::Service;
 
 impl Service {
-    /// See [`Bucket::is_lost`](rondo_coordinator::Bucket::is_lost).
+    /// Whether a bucket refuses requests because of a loss. See
+    /// [`Bucket::is_lost`](rondo_coordinator::Bucket::is_lost).
     pub fn is_lost(&self, bucket: &str) -> bool {
         self.shared.membership.now().view.as_ref().is_some_and(|view| self.buckets().is_lost_in(view, bucket))
     }
 
-    /// Lets a bucket take requests in spite of the losses that this node knows of. Returns whether it has refused them.
+    /// Opens a lost bucket, by accepting the losses that this node knows of. Returns false if the bucket was not lost.
     pub async fn accept_loss(&self, name: &str, by: &str) -> Result<bool, BucketError> {
         let topology = self.view().ok_or(BucketError::NotServing)?.topology().clone();
         if !self.bucket(name).is_lost(&topology) {
             return Ok(false);
         }
+
         tracing::warn!(
             bucket = name,
             by,
             "an operator accepted the loss of keys: the bucket will serve requests again"
         );
         reached("accepted losses");
-        let (name, defaults) = (name.to_owned(), self.buckets().chosen());
+
+        let name = name.to_owned();
+        let defaults = self.buckets().chosen();
         let accepting = self.shared.membership.edit(move |entries, writes| {
-            let bucket = entries.value(&name).and_then(|entry| read_entry(entry, &defaults.of(entries)));
-            let Some(mut bucket) = bucket.filter(|bucket| bucket.is_lost(&topology)) else { return Ok(false) };
+            let Some(entry) = entries.value(&name) else { return Ok(false) };
+            let Some(mut bucket) = read_entry(entry, &defaults.of(entries)) else { return Ok(false) };
+            if !bucket.is_lost(&topology) {
+                return Ok(false);
+            }
+
             bucket.state.accepted_loss = topology.last_loss(bucket.n);
-            writes.push((name.clone(), Some(Value::Object(entry_fields(&bucket, entries)).to_string())));
+            let text = Value::Object(entry_fields(&bucket, entries)).to_string();
+            writes.push((name.clone(), Some(text)));
             Ok(true)
         });
-        Ok(accepting.await?.0)
+
+        let (was_lost, _) = accepting.await?;
+        Ok(was_lost)
     }
 }

@@ -1,4 +1,12 @@
-//! What a node tells all other members because of a client's request. A member that is down or slow misses it.
+//! Notices: messages that a node broadcasts to all other members because of a client's request.
+//!
+//! Delivery is best effort, so a member that is down or slow misses a notice. There are two kinds. One adds a delete of
+//! many keys to the event history (`deletes.rs`). The other makes a bucket *serial* for a few seconds.
+//!
+//! In an eventual bucket, one replica of each key evaluates its conditional writes, but any replica may coordinate an
+//! unconditional write. The two can miss each other, and the conditional write can then hide the other one. A restore
+//! uses conditional writes, and must not hide a client's write. So it makes the bucket serial: every node sends all
+//! writes of a key to the replica that evaluates its conditions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,21 +41,23 @@ impl ControlMessage for NoticeMessage {
     }
 }
 
-/// The message. Append new variants, because their place is their number.
+/// A notice on the wire. New variants go at the end, because a variant is encoded by its position.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Notice {
-    /// The writes of this bucket go to one replica of each key.
+    /// Makes this bucket serial, or keeps it so for a few more seconds.
     Serial { bucket: String },
     /// An event about a delete of many keys. Only from cluster version 10 on.
     Deleted { node: String, detail: String, by: String },
 }
 
-/// Sends and takes notices.
+/// Sends notices, and acts on those that arrive.
 pub(crate) struct Notices {
     peers: Arc<PeerControl>,
     history: EventLog,
+    /// The buckets that are serial on this node.
     pub(crate) serial: SerialBuckets,
-    /// When this node last told the others of each serial bucket. It is locked while they are told.
+    /// When this node last announced each serial bucket. The lock is held during an announcement, so that a concurrent
+    /// caller waits for it too.
     announced: tokio::sync::Mutex<BTreeMap<String, Now>>,
 }
 
@@ -59,39 +69,50 @@ impl Notices {
     /// Acts on a notice of this node or of another one.
     pub(crate) fn take(&self, notice: &Notice, now: Now) {
         match notice {
-            Notice::Serial { bucket } => drop(self.serial.extend(bucket, now)),
+            Notice::Serial { bucket } => {
+                self.serial.extend(bucket, now);
+            }
             Notice::Deleted { node, detail, by } => self.history.note_deletes(node, detail, by),
         }
     }
 
-    /// Tells the other members, and waits for those that answer.
+    /// Sends a notice to the other members that are not down, and waits until each has responded or failed.
     pub(crate) async fn tell(&self, view: &View, notice: &Notice) {
         let members = view.topology().members().iter().map(|member| member.id);
         let others = members.filter(|node| *node != view.this() && view.liveness(*node) != Liveness::Down);
-        let told = self.peers.ask_each(others, |peers, node| {
+
+        let responses = self.peers.ask_each(others, |peers, node| {
             let notice = notice.clone();
             async move { peers.send::<NoticeMessage>(node, &notice).await }
         });
-        told.join_all().await;
+        responses.join_all().await;
     }
 }
 
 impl Service {
-    /// Waits until all writes of an eventual bucket go to the replicas that judge conditions. For the next seconds, a condition
-    /// then also holds against writes that have none. That is exact while all members answer and agree on who is up.
+    /// Makes an eventual bucket serial on all members, and waits until that has taken effect.
+    ///
+    /// For the next few seconds, a conditional write then also sees concurrent unconditional writes. This holds as long
+    /// as all members respond, and agree on which of them are up.
     pub async fn serialize_writes(&self, bucket: &str) {
-        let (notices, Some(view)) = (&self.shared.notices, self.view()) else { return };
+        let notices = &self.shared.notices;
+        let Some(view) = self.view() else { return };
+
         let mut announced = notices.announced.lock().await;
         let now = self.now();
-        let since = notices.serial.extend(bucket, now);
-        announced.retain(|_, at| now < *at + RENEWAL_INTERVAL);
+        let serial_since = notices.serial.extend(bucket, now);
+
+        announced.retain(|_, announced_at| now < *announced_at + RENEWAL_INTERVAL);
         if !announced.contains_key(bucket) {
             notices.tell(&view, &Notice::Serial { bucket: bucket.into() }).await;
             announced.insert(bucket.into(), self.now());
         }
         drop(announced);
-        if view.topology().members().len() > 1 && self.now() < since + SETTLING_TIME {
-            tokio::time::sleep_until(self.shared.clock.instant(since + SETTLING_TIME)).await;
+
+        let has_other_members = view.topology().members().len() > 1;
+        let settled_at = serial_since + SETTLING_TIME;
+        if has_other_members && self.now() < settled_at {
+            tokio::time::sleep_until(self.shared.clock.instant(settled_at)).await;
         }
     }
 }

@@ -1,4 +1,11 @@
-//! Where a client's read or write of an object begins.
+//! The entry points for a client's read or write of a key in an eventual bucket.
+//!
+//! The HTTP server calls them, and they pass the request to the worker's [`Driver`], which coordinates it. A panic in
+//! an HTTP handler ends only its request, but one in the driver or the store must end the process. That is what the
+//! wrappers [`vital`] and [`vital_call`] are for.
+//!
+//! A read can demand a result that covers the client's context. If the replicas cannot provide one, the read is retried
+//! here with a smaller context: see [`retry_with_reduced_context`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +26,7 @@ use crate::request::steps::Answered;
 use crate::service::{Service, SharedServices};
 
 impl Service {
-    /// The approximate size of what a key holds. `None` if this node has no replica of it, or would have to wait for its disk.
+    /// The approximate size of a key's object. `None` if this node is not a replica, or would have to read its disk.
     pub fn stored_bytes(&self, key: &Key) -> Option<usize> {
         vital_call(|| self.driver.stored_bytes(key))
     }
@@ -29,26 +36,32 @@ impl Service {
         vital(self.driver.measure(key)).await
     }
 
-    /// The sizes of large siblings that this node has met lately.
+    /// The sizes of large siblings that this node has seen recently.
     pub fn sibling_sizes(&self) -> &SiblingSizes {
         self.driver.local.store().sibling_sizes()
     }
 
-    /// How old the first attempt of a request may be, if its client has sent this age (V15).
-    pub fn age_on_arrival(&self, sent: Duration) -> Duration {
+    /// The greatest age that the first attempt of a retried request can have, if the client has stated `stated_age`.
+    ///
+    /// The retry may have waited in a socket since, so the longest time in transit is added. With too low an age, a row
+    /// that has forgotten the first attempt's receipt would carry out the write again (V15).
+    pub fn age_on_arrival(&self, stated_age: Duration) -> Duration {
         if mutant("takes a retry for instant") {
-            return sent;
+            return stated_age;
         }
-        sent.saturating_add(self.shared.membership.health.longest_transit())
+        stated_age.saturating_add(self.shared.membership.health.longest_transit())
     }
 
-    /// The attempt of a client. With an age, it says that it first sent its request that long ago. During an upgrade it counts
-    /// as a first attempt without a series, because no row has receipts yet.
+    /// Describes a client's attempt at a write. `age` is set for a retry, and says how long ago the first attempt was.
     pub fn attempt(&self, age: Option<Duration>, series: Option<Series>) -> Attempt {
-        if self.view().is_none_or(|view| view.cluster_version() < ClusterVersion::EXACT_WRITES) {
+        // No row has receipts until the upgrade has finished, so every request counts as a first attempt.
+        let has_receipts = self.view().is_some_and(|view| view.cluster_version() >= ClusterVersion::EXACT_WRITES);
+        if !has_receipts {
             return Attempt::default();
         }
+
         let Some(age) = age else { return Attempt { series, ..Attempt::default() } };
+
         let age_us = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
         let since_us = self.driver.local.store().clock().slowest_us().saturating_sub(age_us);
         Attempt { is_repeated: true, is_resent: true, since_us, series, ..Attempt::default() }
@@ -61,11 +74,16 @@ impl Service {
         trace: Option<Arc<Trace>>,
     ) -> impl Future<Output = Answered<WriteAnswer>> + Send + use<> {
         if !request.change.attempt.is_repeated {
-            // This node may have to repeat it.
+            // This node may have to retry the write itself, and a retry must say when the first attempt began.
             request.change.attempt.since_us = self.driver.local.store().clock().slowest_us();
         }
-        request.locality.is_serial = self.shared.notices.serial.contains(request.key.bucket(), || self.now())
-            && !mutant("coordinates writes anywhere during a restore");
+
+        // During a restore, all writes of a key go to the replica that evaluates its conditions (`notices.rs`).
+        request.locality.is_serial = self.shared.notices.serial.contains(request.key.bucket(), || self.now());
+        if mutant("coordinates writes anywhere during a restore") {
+            request.locality.is_serial = false;
+        }
+
         let writing = self.view().map(|view| vital_call(|| self.driver.write(request, &view, trace)));
         vital(async {
             match writing {
@@ -81,64 +99,85 @@ impl Service {
         request: ReadRequest,
         trace: Option<Arc<Trace>>,
     ) -> impl Future<Output = Answered<ReadAnswer>> + Send + use<> {
-        // Only a read with a context may have to be repeated. That part is boxed, to keep other reads small.
-        let repeated = || Box::new((self.shared.clone(), self.driver.clone(), request.clone()));
-        let repeated = request.at_least.is_some().then(repeated);
+        // Only a read with a context may have to be retried. The state for that is boxed, to keep other reads small.
+        let retry = if request.at_least.is_some() {
+            Some(Box::new((self.shared.clone(), self.driver.clone(), request.clone())))
+        } else {
+            None
+        };
+
         let reading = self.view().map(|view| vital_call(|| self.driver.read(request, &view, trace)));
         vital(async move {
             let Some(reading) = reading else { return Failure::Busy.into() };
-            match (reading.await, repeated) {
-                (answer @ Answered { result: Err(Failure::ContextNotReached), .. }, Some(repeated)) => {
-                    let (shared, driver, request) = *repeated;
-                    Box::pin(read_unsettled(shared, driver, request, answer)).await
+
+            match (reading.await, retry) {
+                (failed @ Answered { result: Err(Failure::ContextNotReached), .. }, Some(retry)) => {
+                    let (shared, driver, request) = *retry;
+                    Box::pin(retry_with_reduced_context(shared, driver, request, failed)).await
                 }
-                (answer, _) => answer,
+                (response, _) => response,
             }
         })
     }
 
-    /// Carries out a read for a follower of kept changes. It is answered once R replicas have what it returns.
+    /// Carries out a read for a follower of the change feed. It returns only once R replicas have stored its result.
     pub async fn read_settled(&self, request: ReadRequest) -> Result<ReadAnswer, Failure> {
         let view = self.view().ok_or(Failure::Busy)?;
-        vital(vital_call(|| self.driver.read_settled(request, &view))).await.result
+        let reading = vital_call(|| self.driver.read_settled(request, &view));
+        vital(reading).await.result
     }
 }
 
-/// Repeats a read without the parts of its context that no row may have any more: first those that all replicas have seen, and then
-/// those that may be lost.
-async fn read_unsettled(
+/// Retries a read whose result did not cover the client's context. `response` is that failure.
+///
+/// A context can name writes that no row has any more, and then no read would ever cover it. There are two causes, and
+/// each gets a retry without the writes concerned:
+///
+/// 1. All replicas have seen the write, and its row has been reaped since.
+/// 2. The write was lost with the only disk that had it.
+async fn retry_with_reduced_context(
     shared: Arc<SharedServices>,
     driver: Arc<Driver>,
     request: ReadRequest,
-    mut answer: Answered<ReadAnswer>,
+    mut response: Answered<ReadAnswer>,
 ) -> Answered<ReadAnswer> {
-    let (mut needed, key) = (request.at_least.clone().unwrap_or_default(), request.key.clone());
+    let mut needed = request.at_least.clone().unwrap_or_default();
+    let key = request.key.clone();
     let deadline = shared.clock.instant(request.deadline);
-    if let Ok(Some(left)) = timeout_at(deadline, shared.anti_entropy.unsettled(key.clone(), needed.clone())).await {
-        answer = read_needing(&shared, &driver, request.clone(), left.clone()).await;
-        needed = left;
+
+    // First leave out the writes that all replicas have seen.
+    let unsettled = timeout_at(deadline, shared.anti_entropy.unsettled(key.clone(), needed.clone())).await;
+    if let Ok(Some(unsettled)) = unsettled {
+        response = read_needing(&shared, &driver, request.clone(), unsettled.clone()).await;
+        needed = unsettled;
     }
-    if !matches!(answer.result, Err(Failure::ContextNotReached)) {
-        return answer;
+    if !matches!(response.result, Err(Failure::ContextNotReached)) {
+        return response;
     }
-    let Ok(Some(writing)) = timeout_at(deadline, shared.anti_entropy.instances_at_rest(key)).await else {
-        return answer;
+
+    // These are the storage instances that members still use. They are only returned if no member keeps a hint for the
+    // key's partition.
+    let Ok(Some(live_instances)) = timeout_at(deadline, shared.anti_entropy.instances_at_rest(key)).await else {
+        return response;
     };
-    if needed.actors().all(|(actor, _)| writing.contains(&actor)) {
-        return answer;
+    if needed.actors().all(|(actor, _)| live_instances.contains(&actor)) {
+        return response;
     }
-    // An instance that has ended sends nothing more, and no hint waits. So a write of it that no replica has is lost for good.
-    needed.keep_actors(|actor| writing.contains(&actor));
+
+    // An instance that has ended sends nothing more. So if none of the replicas has one of its writes, that write is
+    // lost for good, and a read of all replicas returns everything that is left.
+    needed.keep_actors(|actor| live_instances.contains(&actor));
     let request = ReadRequest { r: ConsistencyLevel::All, quorum: QuorumKind::Strict, ..request };
-    let of_all = read_needing(&shared, &driver, request, needed).await;
-    if of_all.result.is_err() {
-        return answer;
+    let from_all_replicas = read_needing(&shared, &driver, request, needed).await;
+    if from_all_replicas.result.is_err() {
+        return response;
     }
+
     reached("reads without a lost write");
-    of_all
+    from_all_replicas
 }
 
-/// Reads until the answer covers this part of the request's context.
+/// Runs a read whose result has to cover only `needed`, a part of the request's context.
 async fn read_needing(
     shared: &SharedServices,
     driver: &Arc<Driver>,
@@ -146,5 +185,6 @@ async fn read_needing(
     needed: CausalContext,
 ) -> Answered<ReadAnswer> {
     let Some(view) = shared.membership.now().view.clone() else { return Failure::Busy.into() };
-    driver.read(ReadRequest { unsettled: Some(Box::new(needed)), ..request }, &view, None).await
+    let request = ReadRequest { unsettled: Some(Box::new(needed)), ..request };
+    driver.read(request, &view, None).await
 }

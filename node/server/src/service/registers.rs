@@ -1,4 +1,8 @@
-//! Where a client's request on a linearizable bucket begins: on one key, or as a transaction.
+//! The entry points for a client's request on a linearizable bucket: on one key, or as a transaction.
+//!
+//! The HTTP server calls them, and they pass the request to the worker's driver, which coordinates it. A transaction
+//! takes two calls: [`Service::queue_transaction`] checks it and waits for its turn, and [`Service::transaction`] runs
+//! it. A transaction consists of *lines*, each of which is an operation on one key.
 
 use std::sync::Arc;
 
@@ -17,25 +21,24 @@ use crate::service::Service;
 impl Service {
     /// Carries out a client's request on a linearizable bucket. The trace is sent with every operation to the peers.
     pub async fn register(&self, request: RegisterRequest, trace: Option<Arc<Trace>>) -> Answered<RegisterAnswer> {
-        match self.view() {
-            Some(view) if self.buckets().is_lost_in(&view, request.key.bucket()) => {
-                without_replicas(request.n, Outcome::NotApplied).into()
-            }
-            Some(view) => vital(self.driver.register_resolving(request, view, trace, Caller::Client)).await,
-            None => Failure::Busy.into(),
+        let Some(view) = self.view() else { return Failure::Busy.into() };
+
+        // After a recovery has given up most copies of some keys, counters could go back and locks could seem free.
+        if self.buckets().is_lost_in(&view, request.key.bucket()) {
+            return without_replicas(request.n, Outcome::NotApplied).into();
         }
+
+        vital(self.driver.register_resolving(request, view, trace, Caller::Client)).await
     }
 
-    /// Like [`register`](Self::register), also while the bucket [is lost](Self::is_lost).
+    /// Like [`register`](Self::register), for a restore. It also works while the bucket [is lost](Self::is_lost).
     pub async fn restore_register(
         &self,
         request: RegisterRequest,
         trace: Option<Arc<Trace>>,
     ) -> Answered<RegisterAnswer> {
-        match self.view() {
-            Some(view) => vital(self.driver.register_resolving(request, view, trace, Caller::Restore)).await,
-            None => Failure::Busy.into(),
-        }
+        let Some(view) = self.view() else { return Failure::Busy.into() };
+        vital(self.driver.register_resolving(request, view, trace, Caller::Restore)).await
     }
 
     /// A counter that a key of a linearizable bucket has reached. 0 if this node does not know the key.
@@ -43,7 +46,8 @@ impl Service {
         vital_call(|| self.driver.local.store().registers().counter_reached(key))
     }
 
-    /// Waits for this node's earlier transactions on the same keys. The trace is sent with every operation to the peers.
+    /// Checks a transaction, and waits for this node's earlier transactions on the same keys. The trace is sent with
+    /// every operation to the peers.
     #[expect(clippy::result_large_err, reason = "it is returned once for each transaction")]
     pub async fn queue_transaction(
         &self,
@@ -51,11 +55,16 @@ impl Service {
         trace: Option<Arc<Trace>>,
     ) -> Result<ReadyTransaction, TransactionFailure> {
         let cluster_version = self.admit_transaction(&request)?;
-        let ready = self.driver.queue_transaction(request, cluster_version, trace).await;
-        ready.inspect_err(|_| self.driver.transactions.count(|status| status.failed += 1))
+
+        let queued = self.driver.queue_transaction(request, cluster_version, trace).await;
+        if queued.is_err() {
+            self.driver.transactions.count(|status| status.failed += 1);
+        }
+        queued
     }
 
-    /// Carries out all lines or none, or reads all keys at one instant. `memory` is resized for the stored values.
+    /// Runs a transaction: applies all of its lines or none, or reads all of its keys at one instant. The reservation
+    /// `memory` is resized to cover the stored values.
     #[expect(clippy::result_large_err, reason = "it is returned once for each transaction")]
     pub async fn transaction(&self, ready: ReadyTransaction, memory: Arc<Reservation>) -> TransactionResult {
         let result = self.driver.transaction(ready, memory).await;
@@ -63,17 +72,21 @@ impl Service {
         result
     }
 
-    /// Returns the cluster version under which the transaction runs.
+    /// Refuses a transaction that cannot run at all. Otherwise returns the cluster version under which it runs.
     #[allow(clippy::result_large_err, reason = "a transaction fails only once")]
     fn admit_transaction(&self, request: &TransactionRequest) -> Result<ClusterVersion, TransactionFailure> {
         request.check()?;
+
         let view = self.view().ok_or(TransactionFailure::not_applied(None, Cause::Key(Failure::Busy)))?;
         if view.cluster_version() < ClusterVersion::TRANSACTIONS {
             return Err(TransactionFailure::not_applied(None, Cause::TooEarly));
         }
-        match request.lines.iter().position(|line| !self.bucket(line.key.bucket()).is_linearizable()) {
-            None => Ok(view.cluster_version()),
-            line => Err(TransactionFailure::not_applied(line, Cause::Eventual)),
+
+        let eventual_line = request.lines.iter().position(|line| !self.bucket(line.key.bucket()).is_linearizable());
+        if eventual_line.is_some() {
+            return Err(TransactionFailure::not_applied(eventual_line, Cause::Eventual));
         }
+
+        Ok(view.cluster_version())
     }
 }

@@ -1,4 +1,14 @@
 //! Lets members take turns at stopping (docs/decisions/0101-stopping-safely.md).
+//!
+//! `rondo drain --wait` and a pod that gets SIGTERM ask here, repeatedly, whether a member may stop. It may if the
+//! other members can still form every quorum, and if it has handed over the data that only it may have. The decision
+//! rests on a *survey*: a status report from every member.
+//!
+//! There is no lock. A member is drained first and surveys the others afterwards, and drained members count as
+//! stopped. So if two members try at once, at least one sees the other, and steps back. This is a *collision*.
+//!
+//! Until all checks have passed, the drain is *provisional*: it ends by itself a few seconds after the last request.
+//! A caller that gives up therefore leaves no member drained.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,15 +25,16 @@ use crate::base::drain::Handover;
 use crate::observe::health::Survey;
 
 /// Members that have collided try again at least this far apart.
-const STAGGER: Duration = Duration::from_millis(200);
+const COLLISION_DELAY_STEP: Duration = Duration::from_millis(200);
 /// The number of different delays after a collision.
-const DELAYS: usize = 7;
+const COLLISION_DELAYS: usize = 7;
 /// How long one request waits for a handover. Between replicas that are in sync, it takes a few round trips.
 const HANDOVER_PATIENCE: Duration = Duration::from_secs(3);
-/// The time between two questions about it.
+/// The interval at which the state of a handover is polled.
 const HANDOVER_POLL: Duration = Duration::from_millis(50);
 
-const SILENT: &str = "it is not responding";
+/// The reason to wait if the member that is to stop does not respond.
+const NOT_RESPONDING: &str = "it is not responding";
 
 /// What would happen if a member stopped now.
 #[derive(Clone, Debug)]
@@ -46,20 +57,22 @@ pub enum Copies {
 impl Service {
     /// Drains a member if it may stop now. Otherwise the error says why it has to wait.
     ///
-    /// The member is drained before the surveys that decide. So of two members that try at the same time, at least one sees that the other
-    /// is drained. The first survey only keeps a member that clearly has to wait from turning its clients away.
-    ///
-    /// While it waits for its handover or for a replica that is behind, the member stays drained for a few seconds after each call.
+    /// While the member waits for its handover or for a replica that is behind, it stays drained for a few seconds
+    /// after each call.
     pub async fn drain_if_safe(&self, node: NodeId, by: &str) -> Result<Copies, String> {
         let overview = self.overview();
         let drain = |is_drained| Drain { node: node.0, is_drained, by: by.into() };
 
+        // The first survey only keeps a member that clearly has to wait from turning its clients away.
         let (view, survey) = self.survey().await?;
-        refuse(self.observer().reason_to_keep_serving(&view, &survey, node))?;
+        if let Some(reason) = self.observer().reason_to_keep_serving(&view, &survey, node) {
+            return Err(reason);
+        }
         let was_drained = survey.is_drained(node);
 
-        overview.set_drained_provisionally(&view, drain(true)).await.ok_or(SILENT)?;
+        overview.set_drained_provisionally(&view, drain(true)).await.ok_or(NOT_RESPONDING)?;
 
+        // The second survey detects a collision with another member that was drained at the same time.
         let (view, survey) = self.survey().await?;
         if let Some(collision) = self.observer().reason_to_keep_serving(&view, &survey, node) {
             if !was_drained {
@@ -71,23 +84,30 @@ impl Service {
 
         let copies = self.await_handover(node, by).await?;
 
+        // The last survey also counts replicas that are behind. They may only catch up once the member is drained.
         let (view, survey) = self.survey().await?;
-        refuse(self.observer().reason_to_wait(&view, &survey, node))?;
+        if let Some(reason) = self.observer().reason_to_wait(&view, &survey, node) {
+            return Err(reason);
+        }
         if !survey.is_drained(node) {
             return Err("it has not confirmed that it is drained".into());
         }
 
-        match overview.set_drained(&view, drain(true)).await {
-            true => Ok(copies),
-            false => Err(SILENT.into()),
+        let is_confirmed = overview.set_drained(&view, drain(true)).await;
+        if !is_confirmed {
+            return Err(NOT_RESPONDING.into());
         }
+        Ok(copies)
     }
 
-    /// Checks whether the other members can spare a member now. It drains nothing, so it does not keep others from stopping
+    /// Checks whether the other members can spare a member now. This drains nothing, so another member may still stop
     /// first, and the member may still have to hand over data.
     pub async fn may_stop(&self, node: NodeId) -> Result<(), String> {
         let (view, survey) = self.survey().await?;
-        refuse(self.observer().reason_to_wait(&view, &survey, node))
+        match self.observer().reason_to_wait(&view, &survey, node) {
+            Some(reason) => Err(reason),
+            None => Ok(()),
+        }
     }
 
     /// Tells what a stop of the member would do, by the rule of [`may_stop`](Self::may_stop).
@@ -108,12 +128,14 @@ impl Service {
         let deadline = self.now() + HANDOVER_PATIENCE;
 
         loop {
-            let state = self.overview().set_drained_provisionally(&view, drain.clone()).await.ok_or(SILENT)?;
-            if state == Handover::Unsupported {
+            // Each request renews the provisional drain, and returns the state of the handover.
+            let response = self.overview().set_drained_provisionally(&view, drain.clone()).await;
+            let handover = response.ok_or(NOT_RESPONDING)?;
+            if handover == Handover::Unsupported {
                 return Ok(Copies::Unchecked);
             }
 
-            let Some(left) = what_is_left(&view, state) else { return Ok(Copies::HandedOver) };
+            let Some(left) = what_is_left(&view, handover) else { return Ok(Copies::HandedOver) };
 
             if self.now() >= deadline {
                 return Err(format!("it may have the only copies of some writes: {left}"));
@@ -134,14 +156,7 @@ impl Service {
     }
 }
 
-fn refuse(reason: Option<String>) -> Result<(), String> {
-    match reason {
-        Some(reason) => Err(reason),
-        None => Ok(()),
-    }
-}
-
-/// Describes a handover that is not done.
+/// Describes what a handover still has to do. `None` if there is nothing to wait for.
 fn what_is_left(view: &View, handover: Handover) -> Option<String> {
     match handover {
         Handover::Starting => Some("it is checking its disk".into()),
@@ -158,7 +173,8 @@ fn what_is_left(view: &View, handover: Handover) -> Option<String> {
     }
 }
 
+/// A delay that depends on the member's rank by id, so that two members that have collided do not collide again.
 fn delay_after_collision(view: &View, node: NodeId) -> Duration {
     let rank = view.topology().members().iter().filter(|member| member.id < node).count();
-    STAGGER * (rank % DELAYS) as u32
+    COLLISION_DELAY_STEP * (rank % COLLISION_DELAYS) as u32
 }

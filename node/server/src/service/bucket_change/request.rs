@@ -1,4 +1,4 @@
-//! What a client wants of a bucket.
+//! A client's request to change the properties of a bucket, and its result.
 
 use rondo_coordinator::{Bucket, Indexes};
 use rondo_storage::index::IndexFields;
@@ -6,14 +6,17 @@ use serde_json::{Map, Value, json};
 
 use super::BucketError;
 
-/// A change of a bucket. One of a single index is applied to the latest entry, so it loses no concurrent change of another.
+/// A requested change of a bucket's properties.
+///
+/// All indexes of a bucket are one property. The requests for a single index are applied to the latest entry of the
+/// catalogue, so that concurrent changes of different indexes do not overwrite each other.
 #[derive(Clone, Debug)]
 pub enum BucketRequest {
     /// Restores the defaults.
     Reset,
     /// Changes these properties.
     Set(Map<String, Value>),
-    /// Adds an index, unless its name has another definition.
+    /// Adds an index. This is refused if an index of the same name has another definition.
     AddIndex(String, IndexFields),
     /// Adds an index, or gives it another definition.
     ReplaceIndex(String, IndexFields),
@@ -21,36 +24,49 @@ pub enum BucketRequest {
     DropIndex(String),
 }
 
-/// The properties of a bucket around a change.
+/// The result of a [`BucketRequest`].
 #[derive(Debug)]
 pub struct ChangedBucket {
-    /// Those that the change has replaced.
+    /// The properties before the change.
     pub before: Bucket,
-    /// Those that it has left.
+    /// The properties after the change.
     pub after: Bucket,
 }
 
 impl From<Option<Map<String, Value>>> for BucketRequest {
     fn from(fields: Option<Map<String, Value>>) -> Self {
-        fields.map_or(Self::Reset, Self::Set)
+        match fields {
+            Some(fields) => Self::Set(fields),
+            None => Self::Reset,
+        }
     }
 }
 
 impl BucketRequest {
-    /// The properties to set in this bucket. `None` resets it.
+    /// The properties that this request sets in a bucket that has the `current` ones. `None` for a reset.
     pub(super) fn fields(&self, current: &Bucket) -> Result<Option<Map<String, Value>>, BucketError> {
         let mut indexes: Indexes = current.indexes.clone();
         match self {
             Self::Reset => return Ok(None),
             Self::Set(fields) => return Ok(Some(fields.clone())),
             Self::AddIndex(name, index) => {
-                if let Some(other) = indexes.insert(name.clone(), index.clone()).filter(|other| other != index) {
-                    return Err(BucketError::IndexExists { name: name.clone(), definition: other });
+                let existing = indexes.insert(name.clone(), index.clone());
+                if let Some(definition) = existing
+                    && definition != *index
+                {
+                    return Err(BucketError::IndexExists { name: name.clone(), definition });
                 }
             }
-            Self::ReplaceIndex(name, index) => drop(indexes.insert(name.clone(), index.clone())),
-            Self::DropIndex(name) => drop(indexes.remove(name).ok_or_else(|| BucketError::NoSuchIndex(name.clone()))?),
+            Self::ReplaceIndex(name, index) => {
+                indexes.insert(name.clone(), index.clone());
+            }
+            Self::DropIndex(name) => {
+                if indexes.remove(name).is_none() {
+                    return Err(BucketError::NoSuchIndex(name.clone()));
+                }
+            }
         }
+
         Ok(Some(Map::from_iter([("indexes".to_owned(), json!(indexes))])))
     }
 }

@@ -1,4 +1,12 @@
-//! The edits of a bucket's entry. Each is a function of the latest entries, and may be computed several times.
+//! Computes the catalogue edits with which `bucket_change.rs` changes a bucket: fencing it, lifting the fence, and
+//! making the change itself.
+//!
+//! An edit reads the latest entries, and appends to a list of writes. It is computed again if the voters decide on
+//! another edit first, so it does no I/O. Below cluster version 7, the entries are those of the gossiped registry, and
+//! `entries.are_decided()` is false. The registry has neither fences nor generations.
+//!
+//! A bucket's *first N* is the N with which it began. Once the bucket has data, its first N never changes. Another `n`
+//! then only marks it as `resized_from` that N, and the topology moves the data in a *resize*.
 
 use std::sync::Arc;
 
@@ -15,12 +23,14 @@ use crate::background::late_writes::LATE_WRITES_BUCKET;
 use crate::catalogue::buckets::{entry_fields, read_entry};
 use crate::catalogue::defaults::Defaults;
 
-/// No further bucket gets an entry in a catalogue with this many.
+/// Once the catalogue has this many entries, no further bucket gets one.
 const ENTRIES_MAX: usize = 65_536;
-/// The same in a simulation, so that a run can reach it.
+/// The lower limit that applies in a simulation, so that a run can reach it.
 const SIMULATED_ENTRIES_MAX: usize = 128;
 /// The field in which the registry remembers the N that a bucket had while it was linearizable.
 const FORMER_N: &str = "register_n";
+/// The number of ways to store a bucket: as plain values, as documents, or as registers.
+const STORAGE_KINDS: u32 = 3;
 
 /// A client's change of a bucket.
 pub(super) struct Change {
@@ -32,17 +42,20 @@ pub(super) struct Change {
     pub(super) resized: Option<Replication>,
     /// The time of the request, in µs since 1970.
     pub(super) now_us: u64,
-    /// The last loss of any N. It does not concern a bucket that becomes linearizable now.
+    /// The number of the cluster's latest loss of data, for any N. A bucket that becomes linearizable now starts with
+    /// this loss accepted, because it had no registers to lose.
     pub(super) last_loss: u16,
 }
 
-/// What a change must know of the bucket.
+/// What a change needs to know about the bucket's content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Need {
+pub(super) enum Precondition {
+    /// The content does not matter.
     Nothing,
-    /// The mode changes, or whether the values are documents. That is refused if the bucket has a key.
+    /// The change affects the mode, or whether the values are documents. It is refused if the bucket has a key.
     NoKey,
-    /// The bucket gets this N, or begins or ceases to follow the default. That takes a resize if any replica has a value.
+    /// The bucket gets this N, or starts or stops following the default N. If any replica has a value, the change is
+    /// still made, but needs a resize.
     NothingToMove(ReplicationFactor),
 }
 
@@ -50,38 +63,44 @@ pub(super) enum Need {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Content {
     Empty,
+    /// It has at least this key.
     Key(String),
+    /// It was not listed, or the listing did not prove it empty.
     Unknown,
 }
 
 /// The result of examining a bucket.
-pub(super) struct Finding {
-    /// The properties that it had.
-    pub(super) of: Bucket,
-    /// The fence behind which it was examined.
+pub(super) struct Examination {
+    /// The properties that the bucket had at the time.
+    pub(super) bucket: Bucket,
+    /// The id of the fence behind which it was examined, if any.
     pub(super) fence: Option<u64>,
     pub(super) content: Content,
 }
 
-/// How a change goes on.
+/// What the caller of [`Change::finish`] does next. Each variant has the bucket's properties after the edit.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum ChangeStep {
     Done(Bucket),
-    /// The registry has a new mode. Nothing fences the old one, so the client waits for gossip.
-    Spreading(Bucket),
-    /// The finding is outdated. The bucket has these properties by now.
-    Examine(Bucket),
+    /// The registry has a new mode. No fence stops writes in the old mode, so the client waits until gossip has spread
+    /// the new one.
+    AwaitGossip(Bucket),
+    /// The examination is outdated, and the change was not made.
+    ExamineAgain(Bucket),
 }
 
 impl Change {
+    /// The bucket's properties according to these entries.
     pub(super) fn current(&self, entries: &dyn Entries) -> Bucket {
         let defaults = self.defaults.of(entries);
         let own = entries.value(&self.name).and_then(|entry| read_entry(entry, &defaults));
         own.unwrap_or_else(|| Bucket::clone(defaults.bucket()))
     }
 
+    /// The properties that result from applying the request to the `current` ones.
     pub(super) fn wanted(&self, current: &Bucket, defaults: &Defaults) -> Result<Bucket, BucketError> {
         let Some(fields) = &self.request.fields(current)? else {
+            // A reset forgets what clients have set. The rest of the state, such as the generation, outlasts it.
             let state = BucketState {
                 has_properties: false,
                 has_own_n: false,
@@ -91,56 +110,75 @@ impl Change {
             };
             return Ok(Bucket { state, ..Bucket::clone(defaults.bucket()) });
         };
-        let changed = defaults.change_bucket(current, fields).map_err(BucketError::Refused)?;
-        Ok(Bucket { state: BucketState { has_properties: true, ..changed.state }, ..changed })
+
+        let mut changed = defaults.change_bucket(current, fields).map_err(BucketError::Refused)?;
+        changed.state.has_properties = true;
+        Ok(changed)
     }
 
-    pub(super) fn need(&self, current: &Bucket, defaults: &Defaults) -> Result<Need, BucketError> {
+    /// Says what the change needs to know about the bucket's content. Fails if it is refused whatever the content.
+    pub(super) fn precondition(&self, current: &Bucket, defaults: &Defaults) -> Result<Precondition, BucketError> {
         if current.state.is_closed() || Conversion::is_staging_bucket(&self.name) {
             return Err(BucketError::Converting(self.name.clone()));
         }
 
         let wanted = self.wanted(current, defaults)?;
-        if self.name == LATE_WRITES_BUCKET && wanted.is_linearizable() {
-            let (value, allowed) =
-                (r#""linearizable""#.into(), "eventual, because nodes store late writes here".into());
-            return Err(BucketError::Refused(vec![FieldError { field: "mode".into(), value, allowed }]));
+        self.check_allowed_for_name(&wanted)?;
+
+        if !wanted.stores_like(current) {
+            return Ok(Precondition::NoKey);
         }
-        if self.name == LATE_WRITES_BUCKET && wanted.holds_documents() {
-            return Err(refused_merge("siblings or lww, because nodes store late writes here"));
+
+        // Once a bucket is marked for a resize, every further change of its N is a resize too, even if it is empty.
+        let changes_first_n = defaults.first_n_of(&wanted) != current.first_n();
+        if changes_first_n && current.state.resized_from.is_none() {
+            return Ok(Precondition::NothingToMove(wanted.n));
         }
-        let misplaced =
-            wanted.indexes.iter().find(|(_, fields)| fields.is_grouped() && !KeyGroup::applies_to(&self.name));
-        if let Some((name, _)) = misplaced {
-            let allowed = format!(r#"for {name}, "group" only in a bucket whose name ends in {}"#, KeyGroup::SUFFIX);
-            return Err(BucketError::Refused(vec![FieldError {
-                field: "indexes".into(),
-                value: r#""group""#.into(),
-                allowed,
-            }]));
-        }
-        Ok(if !wanted.stores_like(current) {
-            Need::NoKey
-        } else if defaults.first_n_of(&wanted) != current.first_n() && current.state.resized_from.is_none() {
-            Need::NothingToMove(wanted.n)
-        } else {
-            Need::Nothing
-        })
+
+        Ok(Precondition::Nothing)
     }
 
-    /// Fences the bucket, unless it has changed since `before`. Returns the fence. Concurrent changes share one.
+    /// Refuses properties that a bucket with this name cannot have.
+    fn check_allowed_for_name(&self, wanted: &Bucket) -> Result<(), BucketError> {
+        if self.name == LATE_WRITES_BUCKET {
+            if wanted.is_linearizable() {
+                return Err(refused("mode", r#""linearizable""#, "eventual, because nodes store late writes here"));
+            }
+            if wanted.holds_documents() {
+                return Err(refused_merge("siblings or lww, because nodes store late writes here"));
+            }
+        }
+
+        for (name, fields) in &wanted.indexes {
+            if fields.is_grouped() && !KeyGroup::applies_to(&self.name) {
+                let allowed =
+                    format!(r#"for {name}, "group" only in a bucket whose name ends in {}"#, KeyGroup::SUFFIX);
+                return Err(refused("indexes", r#""group""#, &allowed));
+            }
+        }
+
+        Ok(())
+    }
+
+    /// Fences the bucket, and returns the id of its fence. If it already has one, concurrent changes share that fence.
+    ///
+    /// Returns `None` if the entries are those of the registry, or if the bucket has changed since it was `examined`.
     pub(super) fn fence(
         &self,
-        before: &Bucket,
+        examined: &Bucket,
         id: u64,
         entries: &dyn Entries,
         writes: &mut Writes,
     ) -> Result<Option<u64>, BucketError> {
         let mut bucket = self.current(entries);
-        if !entries.are_decided() || !has_same_rows(&bucket, before) {
+        if !entries.are_decided() || !has_same_rows(&bucket, examined) {
             return Ok(None);
         }
-        bucket.state.fence.get_or_insert(id);
+
+        if bucket.state.fence.is_none() {
+            bucket.state.fence = Some(id);
+        }
+
         check_room(&self.name, entries)?;
         self.write(entry_fields(&bucket, entries), writes);
         Ok(bucket.state.fence)
@@ -149,72 +187,126 @@ impl Change {
     /// Lifts this fence. Returns whether the bucket still had it.
     pub(super) fn lift(&self, fence: Option<u64>, entries: &dyn Entries, writes: &mut Writes) -> bool {
         let mut bucket = self.current(entries);
-        let has_held = bucket.state.fence.take_if(|id| Some(*id) == fence).is_some();
-        if has_held {
-            self.write(entry_fields(&bucket, entries), writes);
+        if fence.is_none() || bucket.state.fence != fence {
+            return false;
         }
-        has_held
+
+        bucket.state.fence = None;
+        self.write(entry_fields(&bucket, entries), writes);
+        true
     }
 
-    /// Makes the change if the finding allows it. Its fence is lifted in any case.
+    /// Makes the change if the examination allows it. The examination's fence is lifted in any case, even on an error.
     pub(super) fn finish(
         &self,
-        found: &Finding,
+        examination: &Examination,
         entries: &dyn Entries,
         writes: &mut Writes,
-    ) -> Result<Step, BucketError> {
-        let (current, was_fenced) = (self.current(entries), self.lift(found.fence, entries, writes));
+    ) -> Result<ChangeStep, BucketError> {
+        let is_catalogue = entries.are_decided();
+        let current = self.current(entries);
+        let has_fence_held = self.lift(examination.fence, entries, writes);
+
         let defaults = self.defaults.of(entries);
-        let (mut bucket, need) = (self.wanted(&current, &defaults)?, self.need(&current, &defaults)?);
-        if bucket.holds_documents() && !entries.are_decided() {
+        let mut bucket = self.wanted(&current, &defaults)?;
+        let precondition = self.precondition(&current, &defaults)?;
+        if bucket.holds_documents() && !is_catalogue {
             return Err(refused_merge("siblings or lww, until the upgrade of the cluster is finished"));
         }
-        let may_have_filled = found.content == Content::Empty && !was_fenced && entries.are_decided();
-        if need != Need::Nothing && (may_have_filled || !has_same_rows(&current, &found.of)) {
-            return Ok(Step::Examine(current));
+
+        // A bucket counts as empty only while the fence behind which it was examined holds.
+        let depends_on_content = precondition != Precondition::Nothing;
+        let may_have_filled = examination.content == Content::Empty && !has_fence_held && is_catalogue;
+        let is_outdated = may_have_filled || !has_same_rows(&current, &examination.bucket);
+        if depends_on_content && is_outdated {
+            return Ok(ChangeStep::ExamineAgain(current));
         }
-        match (need, &found.content) {
-            (Need::Nothing, _) | (Need::NothingToMove(_), Content::Empty) => {}
-            (Need::NothingToMove(_), _) => bucket.state.resized_from = Some(current.first_n().n()),
-            (Need::NoKey, content) => self.check_mode_change(&current, &bucket, content, &defaults)?,
+
+        match precondition {
+            Precondition::Nothing => {}
+            Precondition::NothingToMove(_) => {
+                if examination.content != Content::Empty {
+                    bucket.state.resized_from = Some(current.first_n().n());
+                }
+            }
+            Precondition::NoKey => self.check_mode_change(&current, &bucket, &examination.content, &defaults)?,
         }
-        if need != Need::Nothing && bucket.state.resized_from.is_none() || bucket.is_linearizable() {
+
+        // An empty bucket starts afresh with its new N. Registers cannot be resized, so their first N is their `n`.
+        let starts_afresh = depends_on_content && bucket.state.resized_from.is_none();
+        if starts_afresh || bucket.is_linearizable() {
             defaults.give_first_n(&mut bucket);
         }
-        if need == Need::NoKey && entries.are_decided() && !mutant("keeps the generation") {
-            reached("changes of the mode");
-            bucket.state.generation = next_generation(current.state.generation, &bucket);
+
+        let changes_mode = precondition == Precondition::NoKey;
+        if changes_mode && is_catalogue {
+            begin_generation(&current, &mut bucket);
         }
         if bucket.mode != current.mode {
             bucket.state.accepted_loss = if bucket.is_linearizable() { self.last_loss } else { 0 };
         }
         bucket.state.feed_start = self.feed_start(&current, &bucket);
-        bucket.state.fence.take_if(|_| was_fenced || need != Need::Nothing);
-        let mut fields = entry_fields(&bucket, entries);
+
+        // A change that does not depend on the content, such as another TTL, leaves a concurrent change its fence.
+        if has_fence_held || depends_on_content {
+            bucket.state.fence = None;
+        }
+
+        self.write_changed(&current, &bucket, entries, writes)?;
+
+        if changes_mode && !is_catalogue { Ok(ChangeStep::AwaitGossip(bucket)) } else { Ok(ChangeStep::Done(bucket)) }
+    }
+
+    /// Writes the entry for the `changed` properties.
+    fn write_changed(
+        &self,
+        current: &Bucket,
+        changed: &Bucket,
+        entries: &dyn Entries,
+        writes: &mut Writes,
+    ) -> Result<(), BucketError> {
+        let mut fields = entry_fields(changed, entries);
         if !entries.are_decided() {
-            fields.extend(self.former_n(&current, &bucket, entries)?);
+            if let Some(n) = self.former_register_n(current, changed, entries)? {
+                fields.insert(FORMER_N.into(), n.into());
+            }
         } else if !fields.is_empty() {
             check_room(&self.name, entries)?;
         }
+
         self.write(fields, writes);
-        Ok(if need == Need::NoKey && !entries.are_decided() { Step::Spreading(bucket) } else { Step::Done(bucket) })
+        Ok(())
     }
 
-    /// A new generation begins a new period, because the deletes of the last one go with its rows. So does another `conflict`,
-    /// because it changes what reads show without any write.
+    /// Since when the change feed is complete after the change. `None` if the bucket is to have no feed.
     fn feed_start(&self, current: &Bucket, wanted: &Bucket) -> Option<FeedStart> {
-        let keep = wanted.keep_changes?;
-        let goes_on =
-            |_: &_| (current.state.generation, current.conflict) == (wanted.state.generation, wanted.conflict);
-        Some(match current.keep_changes.zip(current.state.feed_start).filter(goes_on) {
-            Some((before, since)) if before == keep => since,
-            Some((before, since)) => {
-                FeedStart { after_us: since.after_us.max(self.now_us.saturating_sub(before.after(0))), ..since }
-            }
-            None => FeedStart { began_us: self.now_us, after_us: self.now_us },
-        })
+        let retention = wanted.keep_changes?;
+        let starts_now = FeedStart { began_us: self.now_us, after_us: self.now_us };
+
+        let Some(old_retention) = current.keep_changes else { return Some(starts_now) };
+        let Some(old_start) = current.state.feed_start else { return Some(starts_now) };
+
+        // The deletes of the old generation are dropped together with its rows.
+        if current.state.generation != wanted.state.generation {
+            return Some(starts_now);
+        }
+
+        // Another `conflict` changes what reads return, without any write that the feed could show.
+        if current.conflict != wanted.conflict {
+            return Some(starts_now);
+        }
+
+        if old_retention == retention {
+            return Some(old_start);
+        }
+
+        // Changes that are older than the old retention may be gone already.
+        let old_retention_us = old_retention.after(0);
+        let oldest_kept_us = self.now_us.saturating_sub(old_retention_us);
+        Some(FeedStart { after_us: old_start.after_us.max(oldest_kept_us), ..old_start })
     }
 
+    /// Refuses a change of the mode unless the bucket is empty, and can have its registers on their final replicas.
     fn check_mode_change(
         &self,
         current: &Bucket,
@@ -222,69 +314,105 @@ impl Change {
         content: &Content,
         defaults: &Defaults,
     ) -> Result<(), BucketError> {
-        // Registers cannot be resized. So a bucket that was resized once must have its N before it becomes linearizable.
-        let resized = self.resized.or(current.state.resized_from.map(Replication::from));
-        // Until the topology names it, a resize of the default N would take it along.
-        let is_parting = defaults.was_resized() && current.state.first_default.is_some() && self.resized.is_none();
-        let moves = resized.is_some_and(|n| n != wanted.n.into() || current.n != wanted.n || is_parting);
         let bucket = self.name.clone();
         match content {
             Content::Key(key) => Err(BucketError::HoldsData { bucket, key: key.clone(), change: kind_of(wanted) }),
             Content::Unknown => Err(BucketError::MayHoldData),
-            Content::Empty if moves && wanted.is_linearizable() => {
+            // Registers cannot be resized, so the bucket must have reached its N before it becomes linearizable.
+            Content::Empty if wanted.is_linearizable() && self.may_be_resized(current, wanted, defaults) => {
                 Err(BucketError::Resized { bucket, n: wanted.n.get() })
             }
             Content::Empty => Ok(()),
         }
     }
 
-    /// Below cluster version 7 there are no generations, so deleted registers stay on the replicas of their time. Refuses
-    /// another N for them, and returns the field that remembers theirs.
-    fn former_n(
+    /// Whether a resize could still change the bucket's replicas after this change.
+    fn may_be_resized(&self, current: &Bucket, wanted: &Bucket, defaults: &Defaults) -> bool {
+        // A bucket that was never resized simply starts afresh with the wanted N.
+        let marked_n = current.state.resized_from.map(Replication::from);
+        let Some(n_in_force) = self.resized.or(marked_n) else { return false };
+
+        if n_in_force != wanted.n.into() || current.n != wanted.n {
+            return true;
+        }
+
+        // Until the topology names the bucket, a resize of the default N would take it along.
+        let began_with_default = current.state.first_default.is_some();
+        let is_named_by_topology = self.resized.is_some();
+        defaults.was_resized() && began_with_default && !is_named_by_topology
+    }
+
+    /// The N that the registry has to remember for an eventual bucket that was once linearizable.
+    ///
+    /// The registry has no generations, so deleted registers stay on the replicas that they had. The bucket may
+    /// therefore only be linearizable with the same N again, and any other N is refused.
+    fn former_register_n(
         &self,
         current: &Bucket,
         wanted: &Bucket,
         entries: &dyn Entries,
-    ) -> Result<Option<(String, Value)>, BucketError> {
-        let noted = entries.value(&self.name).and_then(|entry| entry.parse::<Value>().ok()?[FORMER_N].as_u64());
-        match noted.or(current.is_linearizable().then_some(current.n.get().into())) {
-            Some(n) if !wanted.is_linearizable() => Ok(Some((FORMER_N.into(), n.into()))),
-            Some(n) if n != u64::from(wanted.n.get()) => {
-                let allowed = format!("{n}, as when the bucket was linearizable, until the upgrade is finished");
-                Err(BucketError::Refused(vec![FieldError {
-                    field: "n".into(),
-                    value: wanted.n.get().to_string(),
-                    allowed,
-                }]))
-            }
-            _ => Ok(None),
+    ) -> Result<Option<u64>, BucketError> {
+        let entry = entries.value(&self.name).and_then(|text| text.parse::<Value>().ok());
+        let n = match entry.and_then(|entry| entry[FORMER_N].as_u64()) {
+            Some(remembered) => remembered,
+            None if current.is_linearizable() => u64::from(current.n.get()),
+            None => return Ok(None),
+        };
+
+        if !wanted.is_linearizable() {
+            return Ok(Some(n));
         }
+
+        if n != u64::from(wanted.n.get()) {
+            let allowed = format!("{n}, as when the bucket was linearizable, until the upgrade is finished");
+            return Err(refused("n", &wanted.n.get().to_string(), &allowed));
+        }
+        Ok(None)
     }
 
+    /// Sets the bucket's entry to these fields. Without fields, the entry is removed.
     fn write(&self, fields: Map<String, Value>, writes: &mut Writes) {
-        let has_entry = !fields.is_empty() || mutant("keeps the entries of reset buckets");
-        writes.push((self.name.clone(), has_entry.then(|| Value::Object(fields).to_string())));
+        let keeps_empty_entry = mutant("keeps the entries of reset buckets");
+        let entry =
+            if fields.is_empty() && !keeps_empty_entry { None } else { Some(Value::Object(fields).to_string()) };
+        writes.push((self.name.clone(), entry));
     }
 }
 
-/// Refuses a bucket without an entry if the catalogue is full.
+/// Refuses a new entry for this bucket if the catalogue is full.
 pub(crate) fn check_room(name: &str, entries: &dyn Entries) -> Result<(), BucketError> {
-    let most = if simulation::is_running() { SIMULATED_ENTRIES_MAX } else { ENTRIES_MAX };
-    let has_room = entries.value(name).is_some() || entries.count() < most;
-    if has_room { Ok(()) } else { Err(BucketError::TooMany(most)) }
+    let entries_max = if simulation::is_running() { SIMULATED_ENTRIES_MAX } else { ENTRIES_MAX };
+    let has_room = entries.value(name).is_some() || entries.count() < entries_max;
+    if has_room { Ok(()) } else { Err(BucketError::TooMany(entries_max)) }
 }
 
-/// The generation with which a bucket begins its new mode. The remainder by three is the mode, so two branches of the catalogue
-/// never give different modes one generation (G25). Registers rank highest, because those of an ended generation are not kept.
+/// Gives the `changed` bucket the generation of its new mode.
+fn begin_generation(current: &Bucket, changed: &mut Bucket) {
+    if mutant("keeps the generation") {
+        return;
+    }
+
+    reached("changes of the mode");
+    changed.state.generation = next_generation(current.state.generation, changed);
+}
+
+/// The generation with which a bucket begins its new mode.
+///
+/// The catalogue can branch if voters are restored from old disks, and two branches must never use one generation for
+/// different modes (G25). So the remainder of a generation divided by three says how the bucket is stored: 0 for plain
+/// values, 1 for documents, and 2 for registers. The higher generation wins when branches meet. Registers rank highest
+/// because, unlike values, those of an ended generation are not kept as late writes.
 pub(crate) fn next_generation(current: Generation, wanted: &Bucket) -> Generation {
     if mutant("counts generations") {
         return current.next();
     }
-    let mode = if wanted.is_linearizable() { 2 } else { u32::from(wanted.holds_documents()) };
-    Generation((current.0 - current.0 % 3).saturating_add(3 + mode))
+
+    let remainder = if wanted.is_linearizable() { 2 } else { u32::from(wanted.holds_documents()) };
+    let rounded_down = current.0 - current.0 % STORAGE_KINDS;
+    Generation(rounded_down.saturating_add(STORAGE_KINDS + remainder))
 }
 
-/// The property that gives a bucket this one's kind, as the command line takes it.
+/// The property that selects this bucket's kind, as the command line takes it: `mode=linearizable` or `conflict=…`.
 pub(crate) fn kind_of(bucket: &Bucket) -> String {
     if bucket.is_linearizable() {
         return "mode=linearizable".into();
@@ -292,14 +420,20 @@ pub(crate) fn kind_of(bucket: &Bucket) -> String {
     format!("conflict={}", json!(bucket.conflict).as_str().unwrap_or_default())
 }
 
-fn refused_merge(allowed: &str) -> BucketError {
-    let (field, value) = ("conflict".into(), r#""merge""#.into());
-    BucketError::Refused(vec![FieldError { field, value, allowed: allowed.into() }])
+/// The error for one property whose value is not allowed.
+fn refused(field: &str, value: &str, allowed: &str) -> BucketError {
+    BucketError::Refused(vec![FieldError { field: field.into(), value: value.into(), allowed: allowed.into() }])
 }
 
-/// Whether a listing with either properties reads the same rows.
+/// The error for a bucket that cannot hold documents.
+fn refused_merge(allowed: &str) -> BucketError {
+    refused("conflict", r#""merge""#, allowed)
+}
+
+/// Whether a listing reads the same rows, on the same replicas, under both sets of properties.
 fn has_same_rows(one: &Bucket, other: &Bucket) -> bool {
-    let rows =
-        |bucket: &Bucket| (bucket.mode, bucket.n, bucket.first_n(), bucket.state.resized_from, bucket.state.generation);
-    rows(one) == rows(other)
+    let has_same_mode = one.mode == other.mode && one.state.generation == other.state.generation;
+    let has_same_replicas =
+        one.n == other.n && one.first_n() == other.first_n() && one.state.resized_from == other.state.resized_from;
+    has_same_mode && has_same_replicas
 }

@@ -42,8 +42,8 @@ impl Decided {
         self.edit(|entries, writes| change(&Value::Null).fence(bootstrapped().bucket(), id, entries, writes)).unwrap()
     }
 
-    fn finish(&mut self, fields: &Value, fence: Option<u64>, content: Content) -> Result<Step, BucketError> {
-        let found = Finding { of: Bucket::clone(bootstrapped().bucket()), fence, content };
+    fn finish(&mut self, fields: &Value, fence: Option<u64>, content: Content) -> Result<ChangeStep, BucketError> {
+        let found = Examination { bucket: Bucket::clone(bootstrapped().bucket()), fence, content };
         self.edit(|entries, writes| change(fields).finish(&found, entries, writes))
     }
 }
@@ -84,7 +84,7 @@ fn a_bucket_counts_as_empty_only_while_the_same_fence_holds() {
         entries.edit(|entries, writes| change(&fields).lift(lifted, entries, writes));
         entries.fence(2);
         for fence in [None, lifted] {
-            assert!(matches!(entries.finish(&fields, fence, Content::Empty), Ok(Step::Examine(_))));
+            assert!(matches!(entries.finish(&fields, fence, Content::Empty), Ok(ChangeStep::ExamineAgain(_))));
         }
     }
 }
@@ -95,7 +95,9 @@ fn concurrent_changes_of_the_mode_begin_one_generation() {
     let fences = [entries.fence(1), entries.fence(2)];
     entries.finish(&json!({"ttl": 60}), None, Content::Unknown).unwrap();
     for (fence, content) in fences.into_iter().zip([Content::Empty, Content::Key("written since".into())]) {
-        let Ok(Step::Done(bucket)) = entries.finish(&json!({"mode": "linearizable"}), fence, content) else { panic!() };
+        let Ok(ChangeStep::Done(bucket)) = entries.finish(&json!({"mode": "linearizable"}), fence, content) else {
+            panic!()
+        };
         assert_eq!(
             (bucket.mode, bucket.state.generation, bucket.state.fence),
             (Mode::Linearizable, Generation(5), None)
@@ -108,7 +110,7 @@ fn concurrent_changes_of_the_mode_begin_one_generation() {
 fn changes_of_single_indexes_that_began_with_the_same_bucket_all_survive() {
     let mut entries = Decided::default();
     let mut finish = |request| {
-        let found = Finding { of: Bucket::default(), fence: None, content: Content::Unknown };
+        let found = Examination { bucket: Bucket::default(), fence: None, content: Content::Unknown };
         entries.edit(|entries, writes| Change { request, ..change(&Value::Null) }.finish(&found, entries, writes))
     };
     let add = |name: &str, pointer: &str| BucketRequest::AddIndex(name.into(), json!([pointer]).try_into().unwrap());

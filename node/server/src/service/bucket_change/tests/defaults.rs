@@ -27,11 +27,12 @@ impl Decided {
     /// Changes the bucket as a node does. What it answers must be what the entry then says.
     fn set(&mut self, fields: &Value, content: Content) -> Result<Bucket, BucketError> {
         let (of, change) = (self.bucket(), change(fields));
-        let is_fenced = content == Content::Empty && change.need(&of, &bootstrapped().of(self))? != Need::Nothing;
+        let is_fenced =
+            content == Content::Empty && change.precondition(&of, &bootstrapped().of(self))? != Precondition::Nothing;
         let fence = is_fenced.then(|| self.edit(|entries, writes| change.fence(&of, 1, entries, writes)).unwrap());
-        let found = Finding { of, fence: fence.flatten(), content };
+        let found = Examination { bucket: of, fence: fence.flatten(), content };
         let step = self.edit(|entries, writes| change.finish(&found, entries, writes))?;
-        assert_eq!(step, Step::Done(self.bucket()));
+        assert_eq!(step, ChangeStep::Done(self.bucket()));
         Ok(self.bucket())
     }
 
