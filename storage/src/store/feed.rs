@@ -1,11 +1,19 @@
-//! The changes of buckets with `keep_changes`, in the order in which this disk has stored them
-//! (docs/decisions/0092-changes-that-are-kept.md).
+//! This disk's part of the change feed: the changes of buckets with the property `keep_changes`, in the order in which
+//! this disk stored them (docs/decisions/0092-changes-that-are-kept.md).
 //!
-//! - **S11** Each write or copy of such a bucket has an entry in its batch, under a stamp of this disk. Once a page has been
-//!   read up to a stamp, no further entry gets that stamp or a lower one, also after a restart. Only a row that moves here
-//!   keeps the stamp of its [`Origin`], and no reader relies on this disk for that row before the move is over.
+//! Each change has an *entry*, an engine row that is sorted by its *stamp*. A stamp is a time in µs since 1970 that
+//! this disk assigns when it stores the change. It only increases, so it can be ahead of the clock. A watch that
+//! resumes asks the replicas for *pages* of the entries after the stamp that it has reached. That only works if no
+//! entry can appear behind a reader:
 //!
-//! A write only adds its entry, so it reads nothing for it. `upkeep` removes the earlier entries of the key later.
+//! - **S11** Each write or copy in such a bucket has an entry in its batch, under a stamp of this disk. Once a page has
+//!   been read up to a stamp, no further entry gets that stamp or a lower one, even after a restart. The only exception
+//!   is a row that moves here with its partition. It keeps the stamp of its [`Origin`], and no reader relies on this
+//!   disk for that row before the move is over.
+//!
+//! This file creates the entries for a write. A write only adds its entry, so that it need not read the disk; `upkeep`
+//! removes the key's earlier entries later. `entries` defines the rows, `ledger` assigns the stamps, `page` serves
+//! readers, and `origins` finds the stamps of rows that move to another node.
 
 mod entries;
 mod ledger;
@@ -25,43 +33,52 @@ use super::{Store, StoreCore, StoreError, Ttl};
 use crate::Key;
 use crate::engine::Write;
 use crate::versions::Object;
-use entries::{Entries, Kind};
+use entries::{BucketEntries, EntryKind};
 pub use ledger::Gaps;
 pub(super) use ledger::Ledger;
 pub use origins::Origin;
 pub use page::{FeedChange, FeedPage, FeedRequest, Promise};
 pub(super) use upkeep::{NoteExpiries, Tidy};
 
-/// The longest [`write_span_us`]. It is twice the longest request with the default settings.
+/// The upper limit of [`write_span_us`]. It is twice the longest request with the default settings.
 const WRITE_SPAN_US_MAX: u64 = 120_000_000;
-/// How far a disk lets its stamps be raised above its clock, in µs, unless most members are further. So a wrong clock does not spread.
+/// How far a reader can raise a disk's stamps above that disk's clock, in µs, unless most members are further ahead.
+/// The limit keeps one wrong clock from spreading to the other nodes.
 pub const DRIFT_US_MAX: u64 = 60_000_000;
 
-/// Since when a bucket keeps its changes, in µs since 1970. Both times are 0 while it keeps none.
+/// When a bucket's change feed begins, in µs since 1970. Both times are 0 while the bucket has no feed.
+///
+/// Each time that `keep_changes` is turned on, a new *period* of the feed begins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedStart {
-    /// When the property was set. It tells this period from earlier ones.
+    /// When `keep_changes` was turned on. It distinguishes this period from earlier ones.
     pub began_us: u64,
-    /// Changes up to this time may be gone, because they were kept for a shorter time then, or because disks were lost.
+    /// Changes up to this time may be gone, because the retention was shorter then, or because disks were lost.
     pub after_us: u64,
 }
 
-/// How far apart the stamps of an acknowledged write may be on the replicas that have acknowledged it, in µs.
+/// How far apart the stamps of one acknowledged write may be on the replicas that acknowledged it, in µs. `keep` is the
+/// bucket's `keep_changes`.
 pub fn write_span_us(keep: Ttl) -> u64 {
-    WRITE_SPAN_US_MAX.min(keep.after(0) / 2)
+    let keep_us = keep.after(0);
+    WRITE_SPAN_US_MAX.min(keep_us / 2)
 }
 
-/// Changes up to the returned time need not be kept at `now_us`. The margin is for ids that lag while a replica is away.
+/// The time up to which changes are too old to be kept at `now_us`.
 fn horizon_us(keep: Ttl, now_us: u64) -> u64 {
-    now_us.saturating_sub(keep.after(0) + 2 * write_span_us(keep))
+    let keep_us = keep.after(0);
+
+    // While a replica is down, the event ids from which watches resume lag behind the present.
+    let margin_us = 2 * write_span_us(keep);
+    now_us.saturating_sub(keep_us + margin_us)
 }
 
-/// When a dead object was deleted or has expired, in µs since 1970.
+/// When an object without a live value was deleted or expired, in µs since 1970.
 pub(super) fn last_change_us(object: &Object) -> Option<u64> {
-    object.siblings.iter().map(|it| it.metadata.modified_us.max(it.metadata.expires_us)).max()
+    object.siblings.iter().map(|sibling| sibling.metadata.modified_us.max(sibling.metadata.expires_us)).max()
 }
 
-/// The kept changes on this disk (S11).
+/// The change feed on this disk (S11).
 pub struct ChangeFeed<'a> {
     core: &'a std::sync::Arc<StoreCore>,
 }
@@ -71,8 +88,8 @@ impl<'a> ChangeFeed<'a> {
         Self { core }
     }
 
-    /// Whether a dead row that every replica has seen stays only because its change is kept. Each replica needs it for that time,
-    /// also one whose disk is refilled.
+    /// Whether this deleted or expired row could be reaped, and stays only because the feed still has its change. Every
+    /// replica needs the row for that long, including a replica whose disk is being refilled.
     pub fn keeps_row(&self, key: &Key, object: &Object) -> bool {
         self.core.keeps_settled_row(key, object)
     }
@@ -86,30 +103,40 @@ impl Store {
 }
 
 impl StoreCore {
-    /// The entries for a new envelope in a bucket that keeps changes. The write must be in flight.
+    /// Returns the feed's rows for the batch that stores `envelope`, which is empty if the key's row is being removed.
+    ///
+    /// The bucket must have a feed. The write must already count as in flight, so that a page waits for it (S11).
     pub(super) fn feed_change(&self, key: &Key, envelope: &Bytes, replaced: ReplacedRow, cause: Cause) -> Vec<Write> {
-        let entries = Entries::of(key.bucket());
+        let entries = BucketEntries::of(key.bucket());
         if envelope.is_empty() {
-            return vec![entries::write(entries.arrival(key.key().as_bytes()), None)];
+            return vec![entries::delete(entries.arrival_row(key.key().as_bytes()))];
         }
+
         let (Ok(object), Ok(partitions)) = (Object::decode_verified(envelope), self.partitions()) else {
             return Vec::new();
         };
+
         let now_us = self.clock.now_us();
         let stamp = self.buckets.ledger.next_stamp(now_us);
-        let written = |object| vec![entries.change(Kind::Write, stamp, key.key(), object, None)];
+        let as_new_write = |object| vec![entries.put_change(EntryKind::Write, stamp, key.key(), object, None)];
+
         match cause {
-            Cause::Write => written(object),
+            Cause::Write => as_new_write(object),
             Cause::Copy(_) if mutant("keeps no changes of copies") => Vec::new(),
+
+            // The source has not said when the key last changed.
             Cause::Copy(None) => vec![
-                entries.change(Kind::Copy, stamp, key.key(), object, None),
-                entries.mark_of_copy(stamp, partitions.partition_of(key.token())),
+                entries.put_change(EntryKind::Copy, stamp, key.key(), object, None),
+                entries.put_copy_mark(stamp, partitions.partition_of(key.token())),
             ],
-            // The key is being written, or its former replicas differ. Readers may have got either state.
-            Cause::Copy(Some(_)) if replaced != ReplacedRow::Nothing => written(object),
-            Cause::Copy(Some(origin)) => match origin.stamp_of(&object, now_us) {
-                Some(earlier) => self.buckets.moved_change(&self.clock, key, object, earlier),
-                None => written(object),
+
+            // The copy changes a row that is already here. Either the key is being written, or its former replicas
+            // differ. Readers may have received either state.
+            Cause::Copy(Some(_)) if replaced != ReplacedRow::Nothing => as_new_write(object),
+
+            Cause::Copy(Some(origin)) => match origin.inherited_stamp(&object, now_us) {
+                Some(inherited) => self.buckets.moved_change(&self.clock, key, object, inherited),
+                None => as_new_write(object),
             },
             Cause::Upkeep => Vec::new(),
         }
@@ -121,21 +148,32 @@ impl StoreCore {
 
     /// See [`ChangeFeed::keeps_row`].
     pub(super) fn keeps_settled_row(&self, key: &Key, object: &Object) -> bool {
-        let keeps_changes = self.buckets.gate(key.bucket()).rule.keep_changes.is_some();
-        self.serving.get().filter(|_| keeps_changes).is_some_and(|serving| {
-            let stable = serving.stable.of(key);
-            stable.can_reap(object)
-                && last_change_us(object).is_some_and(|time| self.buckets.keeps_dead_row(key, time, stable.expired_us))
-        })
+        let has_feed = self.buckets.gate(key.bucket()).rule.keep_changes.is_some();
+        let Some(serving) = self.serving.get() else { return false };
+        if !has_feed {
+            return false;
+        }
+
+        let stable = serving.stable.of(key);
+        if !stable.can_reap(object) {
+            return false;
+        }
+
+        let Some(changed_us) = last_change_us(object) else { return false };
+        self.buckets.keeps_dead_row(key, changed_us, stable.expired_us)
     }
 }
 
 impl BucketState {
-    /// Whether a row without a value that was last changed at this time must stay. New replicas learn of the change only
-    /// by copying it.
+    /// Whether the feed still needs a row that was deleted or expired at `changed_us`. A new replica learns of that
+    /// change only by copying the row.
     pub(super) fn keeps_dead_row(&self, key: &Key, changed_us: u64, now_us: u64) -> bool {
-        let keep = self.gate(key.bucket()).rule.keep_changes.filter(|_| !mutant("reaps kept deletes"));
-        keep.is_some_and(|keep| changed_us > horizon_us(keep, now_us))
+        let Some(keep) = self.gate(key.bucket()).rule.keep_changes else { return false };
+        if mutant("reaps kept deletes") {
+            return false;
+        }
+
+        changed_us > horizon_us(keep, now_us)
     }
 
     fn keeps_any_changes(&self) -> bool {

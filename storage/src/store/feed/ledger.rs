@@ -1,4 +1,18 @@
-//! The stamps of this disk, and what it knows to be missing among its kept changes.
+//! The change feed's bookkeeping: it assigns stamps, and remembers which changes this disk may be missing.
+//!
+//! Every entry of the feed has a *stamp*, a time in µs since 1970 that only increases on one disk. Once a reader has
+//! been served up to a stamp, no later entry may get a lower one (S11). So the ledger first stores a *promise*: after a
+//! restart the stamps continue above it, whatever the clock says.
+//!
+//! A reader must also learn when the feed is incomplete. The ledger distinguishes two kinds of loss:
+//!
+//! - Entries are missing on this disk only, so another replica may still have them. See [`Stamps::damaged_upto`] and
+//!   [`Record::since`].
+//! - The writes themselves may be lost on so many replicas that keys have gone back to an earlier state. That is a
+//!   *gap*, and the client is told of it. See [`Gaps`] and [`Stamps::gap_upto`].
+//!
+//! A *period* is the time from when a bucket's `keep_changes` is turned on until it is turned off. It is identified by
+//! its beginning, `began_us`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -12,232 +26,293 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 use super::ChangeFeed;
-use super::entries::{self, Entries, LEDGER};
+use super::entries::{self, BucketEntries, EntryKind, LEDGER_ROW};
 use crate::engine::{Batch, Damage, Durability, Engine, EngineError, Keyspace, Write};
 use crate::store::scan::has_no_objects;
 use crate::store::{BucketRules, StoreCore, StoreError, WallClock};
 
-/// A promise on the disk reaches this far beyond the stamp that has needed it, in µs. So few pages need an fsync.
+/// A stored promise reaches this far beyond the stamp that required it, in µs, so that few pages need an fsync.
 const PROMISED_AHEAD_US: u64 = 2_000_000;
-/// The first stamp of a disk is this far ahead of its clock, in µs. Members whose clocks are faster have given out ids
-/// without it.
+/// The first stamp of a disk is this far ahead of its clock, in µs. A new disk has made no promise, and members with
+/// faster clocks have already given out event ids without asking it.
 const FIRST_AHEAD_US: u64 = 3_000_000;
 
-/// The stamps are in µs since 1970, or later. A write takes one without a lock.
+/// Assigns the stamps of this disk. A write takes its stamp without a lock.
 pub(in crate::store) struct Ledger {
-    last: AtomicU64,
+    last_stamp: AtomicU64,
+    /// Whether this disk has ever assigned a stamp, as far as it knows.
     has_stamps: AtomicBool,
-    /// How often a stamp had to be estimated.
+    /// The number of calls of [`stamp_soon_after`](Self::stamp_soon_after).
     estimates: AtomicU64,
-    /// The values that have expired before this time have their entries.
-    pub(super) noted_us: AtomicU64,
+    /// The values that expired before this time, in µs since 1970, have their entries.
+    pub(super) expiries_noted_us: AtomicU64,
     pub(super) state: Mutex<LedgerState>,
 }
 
+/// The part of the [`Ledger`] that is behind its lock.
 #[derive(Default)]
 pub(super) struct LedgerState {
     pub(super) stamps: Stamps,
     gaps: Gaps,
-    /// The engine's generation in which the rows here were read or queued. After a failure they are written again (E6).
+    /// The engine's generation when the ledger's rows were last read or queued. A failed write changes the generation
+    /// and may lose queued rows (E6), so they are then written again.
     generation: u64,
-    /// Whether the stamps differ from those that were queued last.
+    /// Whether the stamps have changed since they were last queued for the disk.
     is_unsaved: bool,
+    /// The records that have been used since the start, by bucket.
     records: BTreeMap<String, Record>,
-    /// The buckets, with the beginnings of their periods, whose rule has come into force on a disk without any object.
-    found_empty: BTreeSet<(String, u64)>,
-    /// Whether a bucket may have rows although it keeps no changes.
+    /// The periods that came into force while this disk had no objects at all. They cannot have missed a write here.
+    began_on_empty_disk: BTreeSet<Period>,
+    /// Whether a bucket without a feed may still have entries.
     pub(super) may_have_leftovers: bool,
 }
 
-/// For each bucket, the stamp up to which enough replicas may have lost writes. It stays until the bucket's rule says so too.
+/// A bucket, and the time at which its feed was turned on.
+type Period = (String, u64);
+
+/// For each bucket, the stamp up to which a quorum of replicas may have lost writes. A gap is kept here until the
+/// bucket's rule in the catalogue covers it.
 pub type Gaps = BTreeMap<String, u64>;
 
-/// What holds for all buckets.
+/// The stored stamps that apply to all buckets.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Stamps {
-    /// No page was read beyond this.
+    /// No page was read beyond this stamp.
     promised: u64,
-    /// Entries up to this may be lost here.
+    /// Entries up to this stamp may be lost on this disk.
     pub(super) damaged_upto: u64,
-    /// Writes of any bucket up to this may be lost on all replicas.
+    /// Writes of any bucket up to this stamp may be lost on all replicas.
     gap_upto: u64,
 }
 
-/// What holds for one bucket.
+/// The stored state of one bucket's feed.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Record {
+    /// The period that the record belongs to.
     began_us: u64,
     /// The entries after this stamp are complete.
     pub(super) since: u64,
-    /// The entries of writes and of expiries up to these stamps have replaced the earlier ones of their keys.
-    pub(super) tidied: [u64; 2],
+    /// For writes and for expiries, the stamp up to which each entry has replaced the earlier entries of its key.
+    tidied: [u64; 2],
 }
 
-fn encoded(row: Bytes, value: &impl Serialize) -> Write {
-    entries::write(row, Some(postcard::to_vec(value).expect("invariant: numbers have an encoding").into()))
+impl Record {
+    /// The stamp up to which `upkeep` has processed the entries of writes, or those of expiries.
+    pub(super) fn tidied_upto(&self, kind: EntryKind) -> u64 {
+        self.tidied[usize::from(kind == EntryKind::Expiry)]
+    }
+
+    pub(super) fn set_tidied_upto(&mut self, kind: EntryKind, stamp: u64) {
+        self.tidied[usize::from(kind == EntryKind::Expiry)] = stamp;
+    }
 }
 
-/// Release 0.3.0 writes no gaps after the stamps, and ignores them.
-fn decode(row: &[u8]) -> Result<(Stamps, Gaps), DeserializerError<UnexpectedEnd, Infallible>> {
+fn put_encoded(row: Bytes, value: &impl Serialize) -> Write {
+    let encoded = postcard::to_vec(value).expect("invariant: numbers have an encoding");
+    entries::put(row, encoded.into())
+}
+
+fn put_record(bucket: &str, record: &Record) -> Write {
+    put_encoded(BucketEntries::of(bucket).record_row(), record)
+}
+
+fn decode_ledger(row: &[u8]) -> Result<(Stamps, Gaps), DeserializerError<UnexpectedEnd, Infallible>> {
     let (stamps, rest) = postcard::take_from_bytes(row)?;
-    Ok((stamps, if rest.is_empty() { Gaps::new() } else { postcard::from_bytes(rest)? }))
+
+    // Release 0.3.0 writes no gaps after the stamps, and ignores any that it finds.
+    let gaps = if rest.is_empty() { Gaps::new() } else { postcard::from_bytes(rest)? };
+    Ok((stamps, gaps))
+}
+
+/// The current periods of all buckets that have a feed.
+fn periods_in(rules: &BucketRules) -> BTreeSet<Period> {
+    let with_feed = rules.by_bucket.iter().filter(|(_, rule)| rule.keep_changes.is_some());
+    with_feed.map(|(bucket, rule)| (bucket.clone(), rule.feed_start.began_us)).collect()
+}
+
+fn has_feed(rules: &BucketRules, bucket: &str) -> bool {
+    rules.by_bucket.get(bucket).is_some_and(|rule| rule.keep_changes.is_some())
 }
 
 impl Ledger {
+    /// Reads the ledger when the store opens. If its row is unreadable, all entries so far count as lost.
     pub(in crate::store) fn load(engine: &dyn Engine, clock: &dyn WallClock) -> Self {
-        let stored = engine.get(Keyspace::Names, LEDGER).map(|row| row.map(|row| decode(&row)));
-        let (stamps, gaps, has_stamps) = match stored {
+        let unreadable = || Stamps { promised: clock.now_us(), damaged_upto: clock.now_us(), gap_upto: 0 };
+        let (stamps, gaps, has_stamps) = match engine.get(Keyspace::Names, LEDGER_ROW) {
             Ok(None) => (Stamps::default(), Gaps::new(), false),
-            Ok(Some(Ok((stamps, gaps)))) => (stamps, gaps, true),
-            Ok(Some(Err(_))) | Err(_) => {
-                (Stamps { promised: clock.now_us(), damaged_upto: clock.now_us(), gap_upto: 0 }, Gaps::new(), false)
-            }
+            Ok(Some(row)) if let Ok((stamps, gaps)) = decode_ledger(&row) => (stamps, gaps, true),
+            Ok(Some(_)) | Err(_) => (unreadable(), Gaps::new(), false),
         };
+
         let generation = engine.generation();
         let state = LedgerState { stamps, gaps, generation, may_have_leftovers: true, ..LedgerState::default() };
         Self {
-            last: stamps.promised.into(),
+            last_stamp: stamps.promised.into(),
             has_stamps: has_stamps.into(),
             estimates: AtomicU64::new(0),
-            noted_us: AtomicU64::new(0),
+            expiries_noted_us: AtomicU64::new(0),
             state: Mutex::new(state),
         }
     }
 
-    pub(super) fn last(&self) -> u64 {
-        self.last.load(Ordering::SeqCst)
+    pub(super) fn last_stamp(&self) -> u64 {
+        self.last_stamp.load(Ordering::SeqCst)
     }
 
     /// Returns a stamp above all earlier ones, and not below `at_least_us`.
     pub(super) fn next_stamp(&self, at_least_us: u64) -> u64 {
         if !self.has_stamps.load(Ordering::SeqCst) {
-            self.last.fetch_max(at_least_us.saturating_add(FIRST_AHEAD_US), Ordering::SeqCst);
+            self.last_stamp.fetch_max(at_least_us.saturating_add(FIRST_AHEAD_US), Ordering::SeqCst);
             self.has_stamps.store(true, Ordering::SeqCst);
         }
-        self.last.fetch_max(at_least_us, Ordering::SeqCst);
-        self.last.fetch_add(1, Ordering::SeqCst) + 1
+
+        self.last_stamp.fetch_max(at_least_us, Ordering::SeqCst);
+        self.last_stamp.fetch_add(1, Ordering::SeqCst) + 1
     }
 
-    /// A stamp for a change that came at some time up to `stamp`. It is another one each time, because a page cannot end
-    /// among entries with the same stamp.
+    /// Estimates a stamp for a change that happened at some unknown time up to `stamp`. Each call returns a different
+    /// one, because a page cannot end in the middle of entries with the same stamp.
     pub(super) fn stamp_soon_after(&self, stamp: u64, now_us: u64) -> u64 {
-        stamp.saturating_add(self.estimates.fetch_add(1, Ordering::Relaxed)).min(self.next_stamp(now_us))
+        let offset = self.estimates.fetch_add(1, Ordering::Relaxed);
+        stamp.saturating_add(offset).min(self.next_stamp(now_us))
     }
 
-    /// Notes the rules that are about to come into force.
+    /// Notes which periods begin on an empty disk. Call it just before the `coming` rules replace the `current` ones.
     pub(in crate::store) fn note_coming_rules(&self, engine: &dyn Engine, current: &BucketRules, coming: &BucketRules) {
-        let periods = |rules: &BucketRules| -> BTreeSet<(String, u64)> {
-            let keeping = rules.by_bucket.iter().filter(|(_, rule)| rule.keep_changes.is_some());
-            keeping.map(|(bucket, rule)| (bucket.clone(), rule.feed_start.began_us)).collect()
-        };
-        let (before, after) = (periods(current), periods(coming));
-        if before != after {
-            let is_empty = !after.is_subset(&before) && has_no_objects(engine);
-            let mut state = self.state.lock();
-            state.found_empty.retain(|period| after.contains(period));
-            state.found_empty.extend(after.difference(&before).filter(|_| is_empty).cloned());
+        let before = periods_in(current);
+        let after = periods_in(coming);
+        if before == after {
+            return;
+        }
+
+        let has_new_periods = !after.is_subset(&before);
+        let begin_on_empty_disk = has_new_periods && has_no_objects(engine);
+
+        let mut state = self.state.lock();
+        state.began_on_empty_disk.retain(|period| after.contains(period));
+        if begin_on_empty_disk {
+            state.began_on_empty_disk.extend(after.difference(&before).cloned());
         }
     }
 
-    /// Lets the next pass look for the rows of buckets that keep no changes any more.
+    /// If a bucket's feed has been turned off, makes `upkeep` look for the entries that it has left.
     pub(in crate::store) fn note_ended_periods(&self, before: &BucketRules, after: &BucketRules) {
-        let keeps =
-            |rules: &BucketRules, bucket| rules.by_bucket.get(bucket).is_some_and(|it| it.keep_changes.is_some());
-        if before.by_bucket.keys().any(|bucket| keeps(before, bucket) && !keeps(after, bucket)) {
+        if before.by_bucket.keys().any(|bucket| has_feed(before, bucket) && !has_feed(after, bucket)) {
             self.state.lock().may_have_leftovers = true;
         }
     }
 }
 
 impl LedgerState {
+    /// The stamp up to which the replicas may have lost writes of this bucket.
     pub(super) fn gap_of(&self, bucket: &str) -> u64 {
-        self.stamps.gap_upto.max(self.gaps.get(bucket).copied().unwrap_or_default())
+        let own_gap = self.gaps.get(bucket).copied().unwrap_or_default();
+        self.stamps.gap_upto.max(own_gap)
     }
 
-    /// Makes sure that the stamps after a restart are above this one, once the ledger is saved.
+    /// Makes sure that the stamps after a restart are above `stamp`. It takes effect once the ledger is saved.
     pub(super) fn promise(&mut self, stamp: u64) {
         if stamp > self.stamps.promised {
-            (self.stamps.promised, self.is_unsaved) = (stamp.saturating_add(PROMISED_AHEAD_US), true);
+            self.stamps.promised = stamp.saturating_add(PROMISED_AHEAD_US);
+            self.is_unsaved = true;
         }
     }
 
-    /// Notes that the stamps jump ahead to those of the other members. Ids may have passed the earlier entries unread, so
-    /// these count as lost.
+    /// Notes that this disk's stamps jump ahead to those of the other members. Readers may have passed the earlier
+    /// entries without reading them, so those entries count as lost.
     pub(super) fn skip_to(&mut self, stamp: u64) {
-        (self.stamps.damaged_upto, self.is_unsaved) = (self.stamps.damaged_upto.max(stamp), true);
+        self.stamps.damaged_upto = self.stamps.damaged_upto.max(stamp);
+        self.is_unsaved = true;
     }
 
-    /// The record of a bucket in its present period. Without one, the period begins now on this disk, which may have stored
-    /// writes before it knew the rule.
+    /// Returns a bucket's record for the period that began at `began_us`, and creates it if there is none.
     pub(super) fn record(&mut self, store: &Arc<StoreCore>, bucket: &str, began_us: u64) -> Result<Record, StoreError> {
-        let is_present = |record: &Record| record.began_us == began_us;
-        if let Some(record) = self.records.get(bucket).copied().filter(is_present) {
+        if let Some(&record) = self.records.get(bucket)
+            && record.began_us == began_us
+        {
             return Ok(record);
         }
+
         if let Some(record) = stored_record(&*store.engine, bucket, began_us)? {
             self.records.insert(bucket.into(), record);
             return Ok(record);
         }
-        let has_all = self.found_empty.contains(&(bucket.into(), began_us));
-        let since = if has_all { 0 } else { store.buckets.ledger.next_stamp(store.clock.now_us()) };
+
+        // This disk may have stored writes without entries before it knew the rule. So its entries are only complete
+        // from now on, unless it was empty.
+        let has_all_entries = self.began_on_empty_disk.contains(&(bucket.into(), began_us));
+        let since = if has_all_entries { 0 } else { store.buckets.ledger.next_stamp(store.clock.now_us()) };
         let record = Record { began_us, since, tidied: [0; 2] };
-        store.write_entries(
-            SmallVec::from([encoded(Entries::of(bucket).record(), &record)]),
-            self.generation,
-            Durability::Fsync,
-        )?;
+
+        store.write_entries(SmallVec::from([put_record(bucket, &record)]), self.generation, Durability::Fsync)?;
         self.records.insert(bucket.into(), record);
         Ok(record)
     }
 
-    /// Changes a record. Returns the write, which belongs into the batch that makes it true.
+    /// Changes a record in memory. Add the returned write to the batch whose effect the record describes.
     pub(super) fn set_record(&mut self, bucket: &str, record: Record) -> Write {
         self.records.insert(bucket.into(), record);
-        encoded(Entries::of(bucket).record(), &record)
+        put_record(bucket, &record)
     }
 
-    pub(super) fn forget(&mut self, bucket: &str) {
+    pub(super) fn forget_record(&mut self, bucket: &str) {
         self.records.remove(bucket);
     }
 
-    /// Queues what the disk may lack. Returns the generation that the engine must still have once that is done.
+    /// Queues the parts of the ledger that the disk may lack, and returns the engine's generation. The ledger is on
+    /// disk if the engine still has that generation when the queued writes are done.
     pub(super) fn save(&mut self, store: &Arc<StoreCore>) -> Result<u64, StoreError> {
         let generation = store.engine.generation();
-        let has_failed = generation != self.generation;
-        if self.is_unsaved || has_failed {
-            let mut batch = Batch::from([encoded(Bytes::from_static(LEDGER), &(self.stamps, &self.gaps))]);
-            let records = self.records.iter().filter(|_| has_failed);
-            batch.extend(records.map(|(bucket, record)| encoded(Entries::of(bucket).record(), record)));
-            store.write_entries(batch, generation, Durability::Fsync)?;
-            (self.generation, self.is_unsaved) = (generation, false);
+        let write_has_failed = generation != self.generation;
+        if !self.is_unsaved && !write_has_failed {
+            return Ok(generation);
         }
+
+        let mut batch = Batch::from([put_encoded(Bytes::from_static(LEDGER_ROW), &(self.stamps, &self.gaps))]);
+        if write_has_failed {
+            batch.extend(self.records.iter().map(|(bucket, record)| put_record(bucket, record)));
+        }
+        store.write_entries(batch, generation, Durability::Fsync)?;
+
+        self.generation = generation;
+        self.is_unsaved = false;
         Ok(generation)
     }
 }
 
 impl ChangeFeed<'_> {
-    /// Notes that keys of these buckets may have gone back to an earlier state. A watch from an earlier id then has a gap.
+    /// Notes that keys of these buckets may have gone back to an earlier state. A watch that resumes from an earlier
+    /// event id then has a gap.
     pub fn note_gaps(&self, buckets: Vec<String>) {
-        if !buckets.is_empty() {
-            // A disk that was put back has forgotten its promises, like a new one.
-            let at_us = self.core.clock.now_us().saturating_add(FIRST_AHEAD_US);
-            let note = |state: &mut LedgerState, stamp| state.gaps.extend(buckets.into_iter().map(|it| (it, stamp)));
-            // If this fails, the next page saves it.
-            let _ = self.note_loss(at_us, note);
+        if buckets.is_empty() {
+            return;
         }
+
+        // A disk that was restored from an old copy has forgotten its promises, so it is treated like a new disk.
+        let at_us = self.core.clock.now_us().saturating_add(FIRST_AHEAD_US);
+
+        // If the ledger cannot be saved now, the next page saves it.
+        let _ = self.note_loss(at_us, |state, stamp| {
+            state.gaps.extend(buckets.into_iter().map(|bucket| (bucket, stamp)));
+        });
     }
 
-    /// The gaps that the rules of their buckets do not have yet. The others are forgotten.
+    /// Returns the gaps that the rules of their buckets do not cover yet, and forgets the others.
     pub fn unshared_gaps(&self) -> Gaps {
-        let (mut state, rules) = (self.core.buckets.ledger.state.lock(), self.core.buckets.rules());
-        let lacks = |bucket: &String, stamp: u64| {
-            rules.by_bucket.get(bucket).is_some_and(|it| it.keep_changes.is_some() && it.feed_start.after_us < stamp)
-        };
-        state.gaps.retain(|bucket, stamp| !rules.are_decided || lacks(bucket, *stamp));
+        let mut state = self.core.buckets.ledger.state.lock();
+        let rules = self.core.buckets.rules();
+
+        if rules.are_decided {
+            state.gaps.retain(|bucket, stamp| {
+                let Some(rule) = rules.by_bucket.get(bucket) else { return false };
+                rule.keep_changes.is_some() && rule.feed_start.after_us < *stamp
+            });
+        }
         state.gaps.clone()
     }
 
-    /// Notes that entries are lost. Call it before the engine gives up the damage, and wait for the writes in between.
+    /// Notes that the damage may have destroyed entries. Call it, and wait for the queued writes, before the engine
+    /// drops the damaged rows.
     pub(in crate::store) fn note_damaged_changes(&self, damage: &Damage) -> Result<(), StoreError> {
         if !entries::are_hit_by(damage) || !self.may_have_readers() {
             return Ok(());
@@ -245,33 +320,43 @@ impl ChangeFeed<'_> {
         self.note_loss(self.core.clock.now_us(), |state, stamp| state.stamps.damaged_upto = stamp)
     }
 
-    /// Just after a start, the rules may not be known yet.
+    /// Whether any bucket may have a feed. The rules alone do not tell, because they may be unknown just after a start.
     fn may_have_readers(&self) -> bool {
         self.core.buckets.ledger.has_stamps.load(Ordering::SeqCst) || self.core.buckets.keeps_any_changes()
     }
 
-    /// Notes that replicas have lost writes, if this node cannot tell yet which buckets that concerns.
+    /// Notes a gap in all buckets, if replicas have lost writes and this node cannot tell yet in which buckets.
     pub(in crate::store) fn note_gap_of_unknown_buckets(&self) {
         if !self.core.buckets.rules().are_decided && self.may_have_readers() {
-            // If this fails, the next page saves it.
+            // If the ledger cannot be saved now, the next page saves it.
             let _ = self.note_loss(self.core.clock.now_us(), |state, stamp| state.stamps.gap_upto = stamp);
         }
     }
 
+    /// Takes a new stamp after `at_us`, lets `note` record a loss up to that stamp, and saves the ledger.
     fn note_loss(&self, at_us: u64, note: impl FnOnce(&mut LedgerState, u64)) -> Result<(), StoreError> {
-        let (stamp, mut state) = (self.core.buckets.ledger.next_stamp(at_us), self.core.buckets.ledger.state.lock());
+        let ledger = &self.core.buckets.ledger;
+        let stamp = ledger.next_stamp(at_us);
+
+        let mut state = ledger.state.lock();
         note(&mut state, stamp);
         state.is_unsaved = true;
         state.promise(stamp);
-        state.save(self.core).map(drop)
+
+        state.save(self.core)?;
+        Ok(())
     }
 }
 
-/// The record of a bucket in this period, as the engine has published it.
+/// Reads a bucket's record from the engine, which does not show queued writes. `None` if the record is missing, is
+/// damaged or belongs to another period.
 pub(super) fn stored_record(engine: &dyn Engine, bucket: &str, began_us: u64) -> Result<Option<Record>, StoreError> {
-    let stored = match engine.get(Keyspace::Names, &Entries::of(bucket).record()) {
-        Err(EngineError::Damaged(_)) => None,
-        read => read?.and_then(|row| postcard::from_bytes::<Record>(&row).ok()),
+    let row = match engine.get(Keyspace::Names, &BucketEntries::of(bucket).record_row()) {
+        Ok(Some(row)) => row,
+        Ok(None) | Err(EngineError::Damaged(_)) => return Ok(None),
+        Err(error) => return Err(error.into()),
     };
-    Ok(stored.filter(|record| record.began_us == began_us))
+
+    let record = postcard::from_bytes::<Record>(&row).ok();
+    Ok(record.filter(|record| record.began_us == began_us))
 }

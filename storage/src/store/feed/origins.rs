@@ -1,5 +1,13 @@
-//! A row that moves to a new replica takes the stamp of its last change along. So the new replica has the entries that the former
-//! one had, and a reader gets no row only because it has moved.
+//! Keeps the change feed's stamps when a partition moves to a new replica.
+//!
+//! The feed lists each change under a *stamp*, the time at which a disk stored it. If copied rows got new stamps, every
+//! move would replay the whole partition to the readers. So the receiver of a copy asks the source for each key's
+//! [`Origin`], which has the stamp of its last change, and adds its own entry under that stamp.
+//!
+//! [`ChangeFeed::origins`] runs on the source, and [`BucketState::moved_change`] on the receiver.
+//!
+//! Entries are sorted by stamp, not by key, so the source looks in two places. For the entries that `upkeep` has
+//! *tidied*, a separate row for each key has the latest stamp. The newer entries have to be scanned.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::Ordering;
@@ -7,10 +15,10 @@ use std::sync::atomic::Ordering;
 use rondo_ring::PartitionId;
 use serde::{Deserialize, Serialize};
 
-use super::entries::{self, Entries, Kind};
+use super::entries::{self, BucketEntries, EntryKind};
 use super::ledger::{Record, stored_record};
 use super::page::MARKS_MAX;
-use super::upkeep::{SETTLED_US, latest_stamp};
+use super::upkeep::{SETTLED_US, stored_stamp};
 use super::{ChangeFeed, horizon_us, write_span_us};
 use crate::Key;
 use crate::engine::{Engine, Keyspace, Write};
@@ -18,12 +26,12 @@ use crate::store::buckets::BucketState;
 use crate::store::{ClusterClock, StoreError};
 use crate::versions::Object;
 
-/// The maximum number of entries of one kind that are searched because they are not tidied yet.
+/// The maximum number of untidied entries of one kind that are scanned. With more, the keys get no origins.
 const UNTIDIED_MAX: usize = 256 << 10;
-/// How many of these are in memory at a time.
+/// The number of untidied entries that are in memory at a time.
 const SCAN_ROWS: usize = 1_024;
 
-/// What the source of a copy knows of the last change of a key.
+/// What the source of a copy knows about the last change of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     /// The key has not changed on the source after this stamp.
@@ -33,118 +41,182 @@ pub struct Origin {
 }
 
 impl Origin {
-    /// For a row that changes what readers get. It takes a new stamp, like a write.
+    /// The origin for a row that is news to readers. The row takes a new stamp, like a write.
     pub const NEW: Self = Self { stamp: u64::MAX, noted_us: 0 };
 
-    /// The stamp that the row keeps, if any. The receiver notes only the expiries that are still to come.
-    pub(super) fn stamp_of(self, object: &Object, now_us: u64) -> Option<u64> {
+    /// The stamp that the row keeps on the receiver, or `None` if it needs a new one.
+    pub(super) fn inherited_stamp(self, object: &Object, now_us: u64) -> Option<u64> {
+        if self == Self::NEW {
+            return None;
+        }
+
+        // The source's stamp covers only earlier expiries, and the receiver notes only those that are still to come.
+        // An expiry in between would get no entry. The range excludes 0, which means that a value has no TTL.
         let unnoted = self.noted_us.max(1)..=now_us.saturating_add(SETTLED_US);
-        let has_unnoted_expiry = object.siblings.iter().any(|it| unnoted.contains(&it.metadata.expires_us));
-        (self != Self::NEW && !has_unnoted_expiry).then_some(self.stamp)
+        if object.siblings.iter().any(|sibling| unnoted.contains(&sibling.metadata.expires_us)) {
+            return None;
+        }
+
+        Some(self.stamp)
     }
 }
 
-/// The stamps of the keys of one bucket, as far as they were found.
-type Found<'a> = HashMap<&'a [u8], u64>;
+/// The highest stamp found so far for each requested key of one bucket, or 0 if none was found.
+type StampsByKey<'a> = HashMap<&'a [u8], u64>;
 
 impl ChangeFeed<'_> {
-    /// The origins of keys whose rows another node has got from this one. `None` for those of a bucket that keeps no changes
-    /// here, or whose entries cannot be searched. Waits for the disk.
+    /// Returns the origins of keys whose rows another node has copied from this one. An origin is `None` if the key's
+    /// bucket has no feed here, or if its entries cannot be searched. Waits for the disk.
     pub fn origins(&self, keys: &[Key]) -> Vec<Option<Origin>> {
-        let mut by_bucket = BTreeMap::<&str, Vec<&Key>>::new();
-        keys.iter().for_each(|key| by_bucket.entry(key.bucket()).or_default().push(key));
-        // The entries of later expiries may still be in the queue.
-        let noted_us = self.core.buckets.ledger.noted_us.load(Ordering::SeqCst).saturating_sub(SETTLED_US);
-        let found =
-            by_bucket.iter().filter_map(|(bucket, keys)| Some((*bucket, self.last_changes(bucket, keys).ok()?)));
-        let found = BTreeMap::from_iter(found);
-        let origin = |key: &Key| Some(Origin { stamp: *found.get(key.bucket())?.get(key.key().as_bytes())?, noted_us });
-        keys.iter().map(origin).collect()
-    }
-
-    fn last_changes<'a>(&self, bucket: &str, keys: &[&'a Key]) -> Result<Found<'a>, StoreError> {
-        let (entries, rule) = (Entries::of(bucket), self.core.buckets.gate(bucket).rule);
-        let keep = rule.keep_changes.ok_or(StoreError::OtherGeneration)?;
-        let record = self.core.buckets.ledger.state.lock().record(self.core, bucket, rule.feed_start.began_us)?;
-        // That one is ahead of the entries while the batch that tidies them is in the queue.
-        let published = stored_record(&*self.core.engine, bucket, rule.feed_start.began_us)?.unwrap_or_default();
-        let mut found = last_entries(&*self.core.engine, &entries, published, keys)?;
-
-        // A disk needs some seconds to begin a period, and no id is given out before enough of them have.
-        let began_late = record.since > rule.feed_start.after_us.saturating_add(write_span_us(keep));
-        let lost =
-            self.core.buckets.ledger.state.lock().stamps.damaged_upto.max(if began_late { record.since } else { 0 });
-        let (copied, partitions) = (last_copies(&*self.core.engine, &entries)?, self.core.partitions()?);
+        let mut keys_by_bucket = BTreeMap::<&str, Vec<&Key>>::new();
         for key in keys {
-            let unknown_upto = lost.max(copied.get(&partitions.partition_of(key.token())).copied().unwrap_or(0));
-            let stamp = found.entry(key.key().as_bytes()).or_default();
-            if *stamp < unknown_upto {
-                *stamp = self.core.buckets.ledger.stamp_soon_after(unknown_upto, self.core.clock.now_us());
+            keys_by_bucket.entry(key.bucket()).or_default().push(key);
+        }
+
+        // The entries of the most recent expiries may still be in the engine's queue, where the search misses them.
+        let noted_us = self.core.buckets.ledger.expiries_noted_us.load(Ordering::SeqCst).saturating_sub(SETTLED_US);
+
+        let mut stamps_by_bucket = BTreeMap::new();
+        for (bucket, keys) in &keys_by_bucket {
+            if let Ok(stamps) = self.last_changes(bucket, keys) {
+                stamps_by_bucket.insert(*bucket, stamps);
             }
         }
-        Ok(found)
+
+        let origin_of = |key: &Key| {
+            let stamp = *stamps_by_bucket.get(key.bucket())?.get(key.key().as_bytes())?;
+            Some(Origin { stamp, noted_us })
+        };
+        keys.iter().map(origin_of).collect()
+    }
+
+    /// For each key of one bucket, a stamp after which it has not changed on this disk.
+    fn last_changes<'a>(&self, bucket: &str, keys: &[&'a Key]) -> Result<StampsByKey<'a>, StoreError> {
+        let engine = &*self.core.engine;
+        let ledger = &self.core.buckets.ledger;
+        let entries = BucketEntries::of(bucket);
+        let rule = self.core.buckets.gate(bucket).rule;
+        let keep = rule.keep_changes.ok_or(StoreError::OtherGeneration)?;
+        let record = ledger.state.lock().record(self.core, bucket, rule.feed_start.began_us)?;
+
+        // While a batch of `upkeep` is queued, the record in memory says that more is tidied than the engine shows.
+        // So the search uses the stored record.
+        let published = stored_record(engine, bucket, rule.feed_start.began_us)?.unwrap_or_default();
+        let mut stamps = last_entries(engine, &entries, published, keys)?;
+
+        // Every disk needs a few seconds to begin the feed, and no event id is given out before enough disks have. So
+        // the changes before `record.since` only matter if this disk began much later.
+        let began_late = record.since > rule.feed_start.after_us.saturating_add(write_span_us(keep));
+        let missed_upto = if began_late { record.since } else { 0 };
+        let lost_upto = ledger.state.lock().stamps.damaged_upto.max(missed_upto);
+
+        // A key may have changed without an entry until entries were last lost, or until its partition was last copied.
+        let copied_at = last_copies(engine, &entries)?;
+        let partitions = self.core.partitions()?;
+        for key in keys {
+            let partition = partitions.partition_of(key.token());
+            let unknown_upto = lost_upto.max(copied_at.get(&partition).copied().unwrap_or(0));
+
+            let stamp = stamps.entry(key.key().as_bytes()).or_default();
+            if *stamp < unknown_upto {
+                *stamp = ledger.stamp_soon_after(unknown_upto, self.core.clock.now_us());
+            }
+        }
+        Ok(stamps)
     }
 }
 
 impl BucketState {
-    /// The rows for a key that has moved here, and has not changed since `stamp`.
+    /// Returns the feed's rows for a key that has moved here, and has not changed since `stamp`.
     pub(super) fn moved_change(&self, clock: &ClusterClock, key: &Key, object: Object, stamp: u64) -> Vec<Write> {
-        let (entries, rule) = (Entries::of(key.bucket()), self.gate(key.bucket()).rule);
+        let entries = BucketEntries::of(key.bucket());
+        let rule = self.gate(key.bucket()).rule;
+
+        // A change from before the beginning of the feed needs no entry.
         let horizon = rule.keep_changes.map_or(0, |keep| horizon_us(keep, clock.now_us()));
         if stamp <= horizon.max(rule.feed_start.after_us) {
             return Vec::new();
         }
-        // The entry is behind those that were tidied, so only the second row leads to it when the key moves on.
+
+        // `upkeep` has already passed this stamp, and will not record it as the key's latest. The arrival row lets the
+        // search find it when the key moves again.
         vec![
-            entries.change(Kind::Write, stamp, key.key(), object, None),
-            entries::write(entries.arrival(key.key().as_bytes()), Some(entries::stamp_value(stamp))),
+            entries.put_change(EntryKind::Write, stamp, key.key(), object, None),
+            entries::put_stamp(entries.arrival_row(key.key().as_bytes()), stamp),
         ]
     }
 }
 
-/// Finds the last entry of each key. An entry that is tidied meanwhile is met later, in the rows that name the latest.
+/// Finds the stamp of each key's last entry.
 fn last_entries<'a>(
     engine: &dyn Engine,
-    entries: &Entries,
+    entries: &BucketEntries,
     record: Record,
     keys: &[&'a Key],
-) -> Result<Found<'a>, StoreError> {
-    let mut found = Found::from_iter(keys.iter().map(|key| (key.key().as_bytes(), 0)));
-    for (kind, tidied) in [Kind::Write, Kind::Expiry].into_iter().zip(record.tidied) {
-        search_untidied(engine, entries, kind, tidied, &mut found)?;
+) -> Result<StampsByKey<'a>, StoreError> {
+    let mut stamps = StampsByKey::from_iter(keys.iter().map(|key| (key.key().as_bytes(), 0)));
+
+    // The scan comes first. If an entry is tidied meanwhile, the look-ups below find it.
+    for kind in [EntryKind::Write, EntryKind::Expiry] {
+        search_untidied(engine, entries, kind, record.tidied_upto(kind), &mut stamps)?;
     }
-    for name in keys.iter().map(|key| key.key().as_bytes()) {
-        for row in [entries.latest(Kind::Write, name), entries.latest(Kind::Expiry, name), entries.arrival(name)] {
-            let stamp = found.entry(name).or_default();
-            *stamp = latest_stamp(engine, &row)?.unwrap_or(0).max(*stamp);
+
+    for key in keys {
+        let name = key.key().as_bytes();
+        let rows = [
+            entries.latest_row(EntryKind::Write, name),
+            entries.latest_row(EntryKind::Expiry, name),
+            entries.arrival_row(name),
+        ];
+        for row in rows {
+            let stamp = stamps.entry(name).or_default();
+            *stamp = stored_stamp(engine, &row)?.unwrap_or(0).max(*stamp);
         }
     }
-    Ok(found)
+    Ok(stamps)
 }
 
+/// Scans the entries after `tidied_upto`, and raises the stamps of the keys that are in `stamps`.
 fn search_untidied(
     engine: &dyn Engine,
-    entries: &Entries,
-    kind: Kind,
-    tidied: u64,
-    found: &mut Found<'_>,
+    entries: &BucketEntries,
+    kind: EntryKind,
+    tidied_upto: u64,
+    stamps: &mut StampsByKey<'_>,
 ) -> Result<(), StoreError> {
-    let [mut from, to] = entries.between(kind, tidied, u64::MAX);
+    let [mut from, to] = entries.between(kind, tidied_upto, u64::MAX);
+
     for _ in 0..UNTIDIED_MAX / SCAN_ROWS {
         let rows = engine.scan(Keyspace::Names, &from, Some(&to), SCAN_ROWS)?;
-        for (stamp, name) in rows.iter().filter_map(|(entry, _)| entries.parts(entry)) {
-            found.get_mut(name).into_iter().for_each(|last| *last = stamp.max(*last));
+        for (stamp, name) in rows.iter().filter_map(|(entry, _)| entries.stamp_and_name(entry)) {
+            if let Some(highest) = stamps.get_mut(name) {
+                *highest = stamp.max(*highest);
+            }
         }
+
         let Some((last, _)) = rows.last() else { return Ok(()) };
         from = [last, &[0][..]].concat().into();
     }
     Err(StoreError::GivenUp)
 }
 
-/// When each partition last got a row without an origin. Such a row may have changed at any time before.
-fn last_copies(engine: &dyn Engine, entries: &Entries) -> Result<BTreeMap<PartitionId, u64>, StoreError> {
-    let [from, to] = entries.between(Kind::Mark, 0, u64::MAX);
+/// The stamp at which each partition last received a row without an origin. Such a row may have changed at any earlier
+/// time.
+fn last_copies(engine: &dyn Engine, entries: &BucketEntries) -> Result<BTreeMap<PartitionId, u64>, StoreError> {
+    let [from, to] = entries.between(EntryKind::Mark, 0, u64::MAX);
     let marks = engine.scan_bytes(Keyspace::Names, &from, Some(&to), MARKS_MAX, usize::MAX)?;
-    let copies = marks.iter().filter_map(|(mark, value)| entries.read_mark(mark).zip(entries.time_of(mark, value)));
-    if marks.len() < MARKS_MAX { Ok(copies.collect()) } else { Err(StoreError::GivenUp) }
+    if marks.len() >= MARKS_MAX {
+        return Err(StoreError::GivenUp);
+    }
+
+    // The marks are in the order of time, so the last one of each partition remains.
+    let mut copied_at = BTreeMap::new();
+    for (mark, value) in &marks {
+        if let Some(partition) = entries.partition_of_mark(mark)
+            && let Some(stamp) = entries.stamp_of_mark(mark, value)
+        {
+            copied_at.insert(partition, stamp);
+        }
+    }
+    Ok(copied_at)
 }

@@ -1,4 +1,11 @@
-//! Reads the kept changes of a bucket after a stamp.
+//! Reads a page of a bucket's change feed from this disk, for the coordinator of a watch that is catching up.
+//!
+//! Each change has an entry under a *stamp*, the time at which this disk stored it. The reader continues after the last
+//! stamp of a page, so no entry may later appear at or below that stamp (S11). A page therefore takes three steps:
+//!
+//! 1. [`ChangeFeed::promise`] takes a new stamp, and queues a durable promise that all later stamps are higher.
+//! 2. The caller waits for the writes in flight. They include that promise, and every write with a lower stamp.
+//! 3. [`ChangeFeed::page`] reads the entries.
 
 use std::collections::BTreeSet;
 
@@ -6,41 +13,44 @@ use bytes::Bytes;
 use rondo_ring::{Epoch, PartitionId, PartitionSet, Token};
 use serde::{Deserialize, Serialize};
 
-use super::entries::{self, Entries, Kind};
+use super::entries::{self, BucketEntries, EntryKind};
 use super::{ChangeFeed, DRIFT_US_MAX, horizon_us};
 use crate::engine::{EngineError, Keyspace, Rows};
 use crate::store::{EarlierWrites, StoreError, Ttl};
 
-/// The number of entries of one kind that are read for a page. Only those with the stamp of the last one follow.
+/// The number of entries of one kind that are read for a page. It is exceeded only by entries that have the same stamp
+/// as the last one.
 const ENTRIES_MAX: usize = 500;
-/// The size of these entries after which no further one is read.
+/// Once the entries of one kind have this size, no further one is read.
 const BYTES_MAX: usize = 128 << 10;
-/// With more marks than this, a page says that rows of all partitions were copied.
+/// The number of marks that are read for a page. A mark says that rows of one partition were copied. If there are more,
+/// the page reports copies in all partitions.
 pub(super) const MARKS_MAX: usize = 16 << 10;
 
-/// A question for the kept changes on one disk.
+/// A request for a page of the change feed on one disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedRequest {
     /// The name of the bucket.
     pub bucket: String,
-    /// [`FeedStart::began_us`](super::FeedStart::began_us). A disk with another rule does not answer.
+    /// [`FeedStart::began_us`](super::FeedStart::began_us). A disk that knows a different time refuses the request.
     pub began_us: u64,
     /// The page begins after this stamp.
     pub after: u64,
-    /// Later entries are to have stamps above this one.
+    /// Asks the disk to give later entries stamps above this one. It goes at most [`DRIFT_US_MAX`] beyond its clock.
     pub floor: u64,
-    /// A stamp that most members have reached, or nearly so. Unlike the floor, it counts however far it is ahead of the clock.
+    /// A stamp that most members have reached, or nearly so. Unlike `floor`, it applies however far it is ahead of the
+    /// disk's clock.
     pub agreed: u64,
-    /// The epoch of the topology that names the replicas.
+    /// The epoch of the topology with which the coordinator chose the replicas.
     pub planned: Epoch,
-    /// The partitions whose copies are wanted too, sorted.
+    /// The partitions for which the page should also have the rows that were copied from other replicas. Sorted.
     pub copies: Vec<PartitionId>,
 }
 
 /// A write, a copy or an expiry on this disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedChange {
-    /// The time at which it was stored, in µs since 1970, or a later one.
+    /// The time at which the change was stored, in µs since 1970, or a later time.
     pub stamp: u64,
     /// The key in the bucket.
     pub key: String,
@@ -50,141 +60,215 @@ pub struct FeedChange {
     pub expired_us: Option<u64>,
 }
 
-/// The answer to a [`FeedRequest`].
+/// The response to a [`FeedRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedPage {
-    /// The disk has all its changes with a higher stamp.
+    /// The disk still has all its changes with a stamp above this one.
     pub since: u64,
     /// Up to this stamp, all replicas of some keys may have lost writes.
     pub gap_upto: u64,
     /// The page has all changes up to this stamp. The last page can have later ones too.
     pub upto: u64,
-    /// Whether more changes are there already.
+    /// Whether the disk already has changes for another page.
     pub has_more: bool,
-    /// The partitions in which the disk may lack writes, or that have moved on since the question was planned. Sorted.
+    /// The partitions in which the disk may lack writes, or that have moved since the request was planned. Sorted.
     pub untrusted: Vec<PartitionId>,
-    /// The partitions that may have copies after the stamp of the question. Sorted.
+    /// The partitions that may have received copies after [`FeedRequest::after`]. Sorted.
     pub copied: Vec<PartitionId>,
     /// The changes, in the order of their stamps.
     pub changes: Vec<FeedChange>,
 }
 
-/// A stamp that no later entry gets (S11).
+/// The promise that no later entry gets a certain stamp or a lower one (S11).
 #[derive(Clone, Copy, Debug)]
 pub struct Promise {
-    /// The page can be read once these [are done](crate::store::Store::are_done).
+    /// The page can be read once these writes [are done](crate::store::Store::are_done).
     pub earlier: EarlierWrites,
+    /// The promised stamp.
     upto: u64,
+    /// The engine's generation when the promise was queued. If it has changed, the promise may not be on disk.
     generation: u64,
 }
 
+/// What a bucket's rule says about its feed.
+struct Retention {
+    /// How long changes are kept.
+    keep: Ttl,
+    /// Changes up to this time may be gone, in µs since 1970.
+    after_us: u64,
+}
+
+/// The first rows of a range.
+struct FirstRows {
+    rows: Rows,
+    has_more: bool,
+}
+
 impl ChangeFeed<'_> {
-    /// Prepares the answer to a question. May wait for the disk.
-    pub fn promise(&self, question: &FeedRequest) -> Result<Promise, StoreError> {
-        let (core, (_, after_us)) = (self.core, self.period(question)?);
-        let mut state = core.buckets.ledger.state.lock();
+    /// Chooses the stamp up to which the page for a request will be complete. May wait for the disk.
+    pub fn promise(&self, request: &FeedRequest) -> Result<Promise, StoreError> {
+        let core = self.core;
+        let ledger = &core.buckets.ledger;
+        let retention = self.retention(request)?;
+
+        // The bucket's record is created before the stamp is chosen. It is written under the ledger's generation, which
+        // saving brings up to date.
+        let mut state = ledger.state.lock();
         state.save(core)?;
-        state.record(core, &question.bucket, question.began_us)?;
+        state.record(core, &request.bucket, request.began_us)?;
+
         let now_us = core.clock.now_us();
-        let floor = question.floor.min(now_us.saturating_add(DRIFT_US_MAX)).max(question.agreed).max(after_us);
-        if question.agreed > core.buckets.ledger.last().max(now_us).saturating_add(DRIFT_US_MAX) {
-            state.skip_to(question.agreed);
+        let accepted_floor = request.floor.min(now_us.saturating_add(DRIFT_US_MAX));
+        let floor = accepted_floor.max(request.agreed).max(retention.after_us);
+
+        let is_far_behind = request.agreed > ledger.last_stamp().max(now_us).saturating_add(DRIFT_US_MAX);
+        if is_far_behind {
+            state.skip_to(request.agreed);
         }
-        let upto = core.buckets.ledger.next_stamp(now_us.max(floor));
+
+        let upto = ledger.next_stamp(now_us.max(floor));
         state.promise(upto);
         let generation = state.save(core)?;
-        // A write is in flight before it takes its stamp.
-        Ok(Promise { earlier: core.writes.in_flight.earlier(), upto, generation })
+
+        // A write is in flight before it takes its stamp, so these include all unfinished writes with a lower stamp.
+        let earlier = core.writes.in_flight.earlier();
+        Ok(Promise { earlier, upto, generation })
     }
 
-    /// Answers a question. It reads only entries that follow the question's stamp, and no object. Waits for the disk.
-    pub fn page(&self, question: &FeedRequest, promise: Promise) -> Result<FeedPage, StoreError> {
+    /// Reads the page for a request. It reads only entries after the request's stamp, and no objects. Waits for the
+    /// disk.
+    pub fn page(&self, request: &FeedRequest, promise: Promise) -> Result<FeedPage, StoreError> {
         let core = self.core;
         if !core.writes.in_flight.are_done(promise.earlier) || core.engine.generation() != promise.generation {
             return Err(EngineError::Write("the stamp of the page is not on the disk".into()).into());
         }
-        let mut untrusted = BTreeSet::from_iter(self.untrusted_for(question)?);
-        let mut page = FeedPage { upto: promise.upto, copied: self.copied(question)?, ..FeedPage::default() };
-        let copies = (!question.copies.is_empty()).then_some(Kind::Copy);
-        for kind in [Kind::Write, Kind::Expiry].into_iter().chain(copies) {
-            self.add_entries(&mut page, question, kind)?;
+
+        let mut untrusted = BTreeSet::from_iter(self.untrusted_partitions(request)?);
+        let copied = self.copied_partitions(request)?;
+        let mut page = FeedPage { upto: promise.upto, copied, ..FeedPage::default() };
+
+        self.add_entries(&mut page, request, EntryKind::Write)?;
+        self.add_entries(&mut page, request, EntryKind::Expiry)?;
+        if !request.copies.is_empty() {
+            self.add_entries(&mut page, request, EntryKind::Copy)?;
         }
-        let upto = if page.has_more { page.upto } else { u64::MAX };
-        page.changes.retain(|change| change.stamp <= upto);
+
+        // If one kind of entry has ended the page early, the later entries of the other kinds belong to the next page.
+        if page.has_more {
+            page.changes.retain(|change| change.stamp <= page.upto);
+        }
         page.changes.sort_by_key(|change| change.stamp);
-        // All this is read last, because entries may have been lost or removed while they were read.
-        untrusted.extend(self.untrusted_for(question)?);
-        let (mut state, (keep, after_us)) = (core.buckets.ledger.state.lock(), self.period(question)?);
-        let since = state.record(core, &question.bucket, question.began_us)?.since.max(state.stamps.damaged_upto);
-        let since = since.max(after_us).max(horizon_us(keep, core.clock.now_us()));
-        Ok(FeedPage { since, gap_upto: state.gap_of(&question.bucket), untrusted: Vec::from_iter(untrusted), ..page })
+
+        // What the page may lack is determined last, because entries may have been lost or removed during the reads.
+        untrusted.extend(self.untrusted_partitions(request)?);
+        page.untrusted = Vec::from_iter(untrusted);
+
+        let mut state = core.buckets.ledger.state.lock();
+        let retention = self.retention(request)?;
+        let record = state.record(core, &request.bucket, request.began_us)?;
+
+        let lost_upto = record.since.max(state.stamps.damaged_upto);
+        let retained_after = retention.after_us.max(horizon_us(retention.keep, core.clock.now_us()));
+        page.since = lost_upto.max(retained_after);
+        page.gap_upto = state.gap_of(&request.bucket);
+        Ok(page)
     }
 
-    /// How long the bucket keeps changes, and the time up to which they may be gone.
-    fn period(&self, question: &FeedRequest) -> Result<(Ttl, u64), StoreError> {
-        let rule = self.core.buckets.gate(&question.bucket).rule;
-        let keep = rule.keep_changes.filter(|_| rule.feed_start.began_us == question.began_us);
-        keep.map(|keep| (keep, rule.feed_start.after_us)).ok_or(StoreError::OtherGeneration)
+    /// Fails unless the bucket has a feed here, which began at the time that the request names.
+    fn retention(&self, request: &FeedRequest) -> Result<Retention, StoreError> {
+        let rule = self.core.buckets.gate(&request.bucket).rule;
+        match rule.keep_changes {
+            Some(keep) if rule.feed_start.began_us == request.began_us => {
+                Ok(Retention { keep, after_us: rule.feed_start.after_us })
+            }
+            _ => Err(StoreError::OtherGeneration),
+        }
     }
 
-    fn untrusted_for(&self, question: &FeedRequest) -> Result<Vec<PartitionId>, StoreError> {
+    /// See [`FeedPage::untrusted`]. Fails if the feed's own rows are damaged.
+    fn untrusted_partitions(&self, request: &FeedRequest) -> Result<Vec<PartitionId>, StoreError> {
         if self.core.engine.damage().iter().any(entries::are_hit_by) {
             return Err(StoreError::Damaged);
         }
+
         let partitions = self.core.partitions()?;
-        let counts = |partition: &PartitionId| {
-            let (first, _) = partitions.tokens(*partition);
-            self.core.is_trusted(first, &question.bucket) && self.core.accepts_read(first, question.planned)
+        let is_trusted = |partition: &PartitionId| {
+            let (first_token, _) = partitions.tokens(*partition);
+            self.core.is_trusted(first_token, &request.bucket) && self.core.accepts_read(first_token, request.planned)
         };
-        Ok((0..partitions.get()).map(PartitionId).filter(|partition| !counts(partition)).collect())
+        Ok((0..partitions.get()).map(PartitionId).filter(|partition| !is_trusted(partition)).collect())
     }
 
-    fn copied(&self, question: &FeedRequest) -> Result<Vec<PartitionId>, StoreError> {
-        let (entries, partitions) = (Entries::of(&question.bucket), self.core.partitions()?);
-        let (marks, has_more) = self.read_entries(entries.between(Kind::Mark, question.after, u64::MAX), MARKS_MAX)?;
+    /// See [`FeedPage::copied`].
+    fn copied_partitions(&self, request: &FeedRequest) -> Result<Vec<PartitionId>, StoreError> {
+        let entries = BucketEntries::of(&request.bucket);
+        let partitions = self.core.partitions()?;
+
+        let marks = self.read_first(entries.between(EntryKind::Mark, request.after, u64::MAX), MARKS_MAX)?;
+        if marks.has_more {
+            return Ok((0..partitions.get()).map(PartitionId).collect());
+        }
+
         let mut copied = PartitionSet::empty(partitions);
-        match has_more {
-            true => (0..partitions.get()).for_each(|partition| copied.insert(PartitionId(partition))),
-            false => marks.iter().filter_map(|(mark, _)| entries.read_mark(mark)).for_each(|it| copied.insert(it)),
+        for partition in marks.rows.iter().filter_map(|(mark, _)| entries.partition_of_mark(mark)) {
+            copied.insert(partition);
         }
         Ok(copied.iter().collect())
     }
 
-    /// Adds the first entries of one kind. If there are more, the page ends with them.
-    fn add_entries(&self, page: &mut FeedPage, question: &FeedRequest, kind: Kind) -> Result<(), StoreError> {
-        let (entries, partitions) = (Entries::of(&question.bucket), self.core.partitions()?);
-        let (mut rows, has_more) = self.read_entries(entries.between(kind, question.after, u64::MAX), ENTRIES_MAX)?;
-        if let Some((last, _)) = rows.last().filter(|_| has_more) {
-            rows.extend(self.with_the_same_stamp(&entries, kind, last)?);
+    /// Adds the first entries of one kind to the page. If there are more, the page ends with the last one added.
+    fn add_entries(&self, page: &mut FeedPage, request: &FeedRequest, kind: EntryKind) -> Result<(), StoreError> {
+        let entries = BucketEntries::of(&request.bucket);
+        let partitions = self.core.partitions()?;
+
+        let range = entries.between(kind, request.after, u64::MAX);
+        let FirstRows { mut rows, has_more } = self.read_first(range, ENTRIES_MAX)?;
+        if has_more && let Some((last, _)) = rows.last() {
+            rows.extend(self.rest_of_stamp(&entries, kind, last)?);
         }
-        let changes = rows.iter().map(|(entry, value)| entries.read_change(entry, value));
-        let mut changes = changes.collect::<Option<Vec<_>>>().ok_or(StoreError::Damaged)?;
-        // Stamps beyond the promise are from a clock that was ahead. The page cannot go on after them.
-        if let Some(last) = changes.last().filter(|_| has_more) {
-            page.has_more |= last.stamp <= page.upto;
-            page.upto = page.upto.min(last.stamp);
+
+        let decoded = rows.iter().map(|(entry, value)| entries.read_change(entry, value));
+        let mut changes = decoded.collect::<Option<Vec<_>>>().ok_or(StoreError::Damaged)?;
+
+        // Stamps beyond the promise come from a clock that was ahead. The next page cannot continue after them.
+        if has_more
+            && let Some(last) = changes.last()
+            && last.stamp <= page.upto
+        {
+            page.has_more = true;
+            page.upto = last.stamp;
         }
-        let partition =
-            |change: &FeedChange| partitions.partition_of(Token::of(question.bucket.as_bytes(), change.key.as_bytes()));
-        changes.retain(|change| kind != Kind::Copy || question.copies.binary_search(&partition(change)).is_ok());
+
+        if kind == EntryKind::Copy {
+            changes.retain(|change| {
+                let token = Token::of(request.bucket.as_bytes(), change.key.as_bytes());
+                request.copies.binary_search(&partitions.partition_of(token)).is_ok()
+            });
+        }
         page.changes.append(&mut changes);
         Ok(())
     }
 
-    /// The entries that follow one with the same stamp. Rows from different sources can share one, and the next page begins after it.
-    fn with_the_same_stamp(&self, entries: &Entries, kind: Kind, entry: &[u8]) -> Result<Rows, StoreError> {
-        let (stamp, _) = entries.parts(entry).ok_or(StoreError::Damaged)?;
-        let (from, [to, _]) = ([entry, &[0]].concat(), entries.between(kind, stamp, stamp));
-        let rows = self.core.engine.scan_bytes(Keyspace::Names, &from, Some(&to), usize::MAX, usize::MAX);
+    /// Reads the entries that follow `entry` and have the same stamp. Rows that moved here from different sources can
+    /// share a stamp, and the next page would skip them, because it begins after that stamp.
+    fn rest_of_stamp(&self, entries: &BucketEntries, kind: EntryKind, entry: &[u8]) -> Result<Rows, StoreError> {
+        let (stamp, _) = entries.stamp_and_name(entry).ok_or(StoreError::Damaged)?;
+        let from = [entry, &[0]].concat();
+        let next_stamp = entries.entry_row(kind, stamp.saturating_add(1), &[]);
+
+        let rows = self.core.engine.scan_bytes(Keyspace::Names, &from, Some(&next_stamp), usize::MAX, usize::MAX);
         rows.map_err(|error| self.core.counters.damaged_or(error))
     }
 
-    /// Returns the first rows of a range, and whether more may follow.
-    fn read_entries(&self, [from, to]: [Bytes; 2], rows_max: usize) -> Result<(Rows, bool), StoreError> {
-        let rows = self.core.engine.scan_bytes(Keyspace::Names, &from, Some(&to), rows_max, BYTES_MAX);
-        let rows = rows.map_err(|error| self.core.counters.damaged_or(error))?;
-        let Some((last, _)) = rows.last() else { return Ok((rows, false)) };
-        let next = self.core.engine.scan(Keyspace::Names, &[last, &[0][..]].concat(), Some(&to), 1);
-        Ok((rows, !next.map_err(|error| self.core.counters.damaged_or(error))?.is_empty()))
+    fn read_first(&self, [from, to]: [Bytes; 2], rows_max: usize) -> Result<FirstRows, StoreError> {
+        let engine = &self.core.engine;
+        let store_error = |error| self.core.counters.damaged_or(error);
+
+        let rows = engine.scan_bytes(Keyspace::Names, &from, Some(&to), rows_max, BYTES_MAX).map_err(store_error)?;
+        let Some((last, _)) = rows.last() else { return Ok(FirstRows { rows, has_more: false }) };
+
+        let after_last = [last, &[0][..]].concat();
+        let next = engine.scan(Keyspace::Names, &after_last, Some(&to), 1).map_err(store_error)?;
+        Ok(FirstRows { rows, has_more: !next.is_empty() })
     }
 }

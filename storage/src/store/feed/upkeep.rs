@@ -1,4 +1,10 @@
-//! Background work on kept changes: expiries get their entries, and entries that are replaced or too old go.
+//! The two background jobs of the change feed. The store runs them a page at a time (`recovery/rebuild.rs`).
+//!
+//! The feed has an *entry* for each change, sorted by its *stamp*, the time at which this disk stored it.
+//!
+//! - [`NoteExpiries`] adds an entry when a value expires, since no write does that.
+//! - [`Tidy`] removes entries: those that a later entry of the same key has replaced, those that are older than the
+//!   bucket's `keep_changes`, and all those of a bucket whose feed was turned off.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -7,8 +13,9 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use super::entries::{self, BUCKETS, Entries, Kind};
+use super::entries::{self, BUCKETS_END, BUCKETS_START, BucketEntries, EntryKind};
 use super::horizon_us;
+use super::ledger::Record;
 use crate::Key;
 use crate::engine::{Batch, Durability, Engine, Keyspace, Rows};
 use crate::store::buckets::BucketState;
@@ -18,16 +25,19 @@ use crate::store::rows::pass::{Cursor, Job};
 use crate::store::rows::prefetch::prefetch;
 use crate::store::{RowPart, Store, StoreCore, StoreError};
 
-/// Pause in seconds between two rounds through the buckets.
+/// The time between two rounds of [`Tidy`] through the buckets.
 const PAUSE_SECONDS: u64 = 10;
-/// An entry replaces earlier ones after this time, in µs. By then the entries before it are published.
+/// The age at which an entry replaces the earlier entries of its key, in µs. By then all entries before it have left
+/// the engine's queue and can be read.
 pub(super) const SETTLED_US: u64 = 5_000_000;
 
-/// Follows the index of expiry times. After a start it begins with the values that are not dropped yet, so their expiries
-/// can get a second entry.
+/// Follows the store's index of expiry times, once a second, and adds an entry for each value that has expired.
+///
+/// Its position is only in memory. After a restart it begins with all expired values that are not dropped yet, so their
+/// expiries can get a second entry.
 #[derive(Default)]
 pub(in crate::store) struct NoteExpiries {
-    next_pass: u64,
+    next_pass_second: u64,
 }
 
 impl Job for NoteExpiries {
@@ -35,44 +45,57 @@ impl Job for NoteExpiries {
     type Subject = Range<u64>;
 
     fn take_due(&mut self, store: &StoreCore) -> Option<Range<u64>> {
-        let second = Some(store.clock.seconds()).filter(|second| *second >= self.next_pass)?;
-        self.next_pass = second + 1;
+        let second = store.clock.seconds();
+        if second < self.next_pass_second {
+            return None;
+        }
+        self.next_pass_second = second + 1;
+
         let now_us = store.clock.now_us();
-        // The clock may have been set back.
-        store
-            .buckets
-            .keeps_any_changes()
-            .then(|| store.buckets.ledger.noted_us.fetch_min(now_us, Ordering::SeqCst).min(now_us)..now_us)
+        if !store.buckets.keeps_any_changes() {
+            return None;
+        }
+
+        // If the clock has been set back, the position goes back with it.
+        let noted_us = store.buckets.ledger.expiries_noted_us.fetch_min(now_us, Ordering::SeqCst);
+        Some(noted_us.min(now_us)..now_us)
     }
 
     fn page(&mut self, store: &Arc<StoreCore>, times: &Range<u64>, cursor: &mut Cursor) -> Result<(), StoreError> {
         store.check_space(AllowedWrites::Deletes)?;
-        let [from, to] = [times.start, times.end].map(|time| expiry_row(time, &[]));
+        let ledger = &store.buckets.ledger;
+
+        let from = expiry_row(times.start, &[]);
+        let to = expiry_row(times.end, &[]);
         let expiries = cursor.read(store, Keyspace::Meta, &from, Some(&to))?;
         if expiries.is_empty() {
-            store.buckets.ledger.noted_us.store(times.end, Ordering::SeqCst);
+            // An empty page ends the pass.
+            ledger.expiries_noted_us.store(times.end, Ordering::SeqCst);
         }
-        // A document has its size here once it has lost its name, and that comes after its entry.
-        let unnoted = expiries.iter().filter(|(_, size)| size.is_empty());
-        let due = Vec::from_iter(unnoted.filter_map(|(expiry, _)| {
-            let (key, at_us) = Key::from_row(row_expiring(expiry)).ok().zip(time_of_expiry(expiry))?;
-            let rule = store.buckets.gate(key.bucket()).rule;
-            rule.keep_changes.filter(|_| at_us > rule.feed_start.began_us)?;
-            Some((key, at_us))
-        }));
 
+        let due = Vec::from_iter(expiries.iter().filter_map(|(row, size)| expiry_to_note(store, row, size)));
         prefetch(&*store.engine, due.iter().map(|(key, _)| key.row()), RowPart::Whole);
-        let expired = Vec::from_iter(due.into_iter().filter_map(|(key, at_us)| {
-            let object = Store::decode(&store.read_uncached(&key))?;
-            Some((key, at_us, object))
-        }));
 
+        let mut expired = Vec::new();
+        for (key, expired_us) in due {
+            if let Some(object) = Store::decode(&store.read_uncached(&key)) {
+                expired.push((key, expired_us, object));
+            }
+        }
+
+        // Like any write, this batch is in flight before it takes stamps, so that a reader's page waits for it (S11).
         let _in_flight = store.writes.in_flight.enter(|| true);
-        let batch = Batch::from_iter(expired.into_iter().map(|(key, at_us, object)| {
-            let stamp = store.buckets.ledger.next_stamp(store.clock.now_us());
-            Entries::of(key.bucket()).change(Kind::Expiry, stamp, key.key(), object, Some(at_us))
-        }));
-        if batch.is_empty() { Ok(()) } else { store.write_entries(batch, cursor.generation, Durability::Interval) }
+        let mut batch = Batch::new();
+        for (key, expired_us, object) in expired {
+            let stamp = ledger.next_stamp(store.clock.now_us());
+            let entries = BucketEntries::of(key.bucket());
+            batch.push(entries.put_change(EntryKind::Expiry, stamp, key.key(), object, Some(expired_us)));
+        }
+
+        if batch.is_empty() {
+            return Ok(());
+        }
+        store.write_entries(batch, cursor.generation, Durability::Interval)
     }
 
     fn postpone(&mut self, _: &StoreCore, _: Range<u64>, error: &StoreError) {
@@ -80,28 +103,55 @@ impl Job for NoteExpiries {
     }
 }
 
-/// Goes through the ranges of all buckets.
+/// The key and the time in a row of the expiry index, if that expiry needs an entry in the feed.
+fn expiry_to_note(store: &StoreCore, row: &Bytes, size: &[u8]) -> Option<(Key, u64)> {
+    // The row's value is empty until an expired document is removed from listings. That happens only after its expiry
+    // has an entry.
+    if !size.is_empty() {
+        return None;
+    }
+
+    let key = Key::from_row(row_expiring(row)).ok()?;
+    let expired_us = time_of_expiry(row)?;
+
+    let rule = store.buckets.gate(key.bucket()).rule;
+    if rule.keep_changes.is_none() || expired_us <= rule.feed_start.began_us {
+        return None;
+    }
+    Some((key, expired_us))
+}
+
+impl BucketState {
+    /// The time from which expiries may still lack their entries, in µs since 1970. The expiry index must keep its rows
+    /// from this time on.
+    pub(in crate::store) fn unnoted_expiries_us(&self) -> u64 {
+        if self.keeps_any_changes() { self.ledger.expiries_noted_us.load(Ordering::SeqCst) } else { u64::MAX }
+    }
+}
+
+/// Removes the entries that are no longer needed. Each round goes through all buckets.
 #[derive(Default)]
 pub(in crate::store) struct Tidy {
-    next_round: u64,
-    /// What is left of the present round, the next one last.
+    next_round_second: u64,
+    /// What is left of the current round. The next chore is the last element.
     due: Vec<Chore>,
 }
 
-/// One pass over a range of a bucket.
+/// One pass over a range of a bucket's entries.
 pub(in crate::store) struct Chore {
     bucket: String,
-    task: Task,
+    action: TidyAction,
+    /// The start and the exclusive end of the rows.
     range: [Bytes; 2],
 }
 
 #[derive(Clone, Copy)]
-enum Task {
-    /// New entries replace the earlier ones of their keys.
-    Replace(Kind),
-    /// Entries beyond the bucket's time go.
-    Prune(Kind),
-    /// The bucket keeps no changes any more.
+enum TidyAction {
+    /// For each new entry, remove the previous entry of its key.
+    Replace(EntryKind),
+    /// Remove the entries that are older than the bucket's `keep_changes`.
+    Prune(EntryKind),
+    /// Remove all rows, because the bucket's feed was turned off.
     Clear,
 }
 
@@ -111,43 +161,59 @@ impl Job for Tidy {
 
     fn take_due(&mut self, store: &StoreCore) -> Option<Chore> {
         let second = store.clock.seconds();
-        if self.due.is_empty() && second >= self.next_round {
-            (self.due, self.next_round) = (Self::chores(store), second + PAUSE_SECONDS);
+        if self.due.is_empty() && second >= self.next_round_second {
+            self.due = plan_round(store);
+            self.next_round_second = second + PAUSE_SECONDS;
         }
         self.due.pop()
     }
 
     fn page(&mut self, store: &Arc<StoreCore>, chore: &Chore, cursor: &mut Cursor) -> Result<(), StoreError> {
         store.check_space(AllowedWrites::Deletes)?;
-        let (Chore { bucket, task, range: [from, to] }, entries) = (chore, Entries::of(&chore.bucket));
-        let (rule, mut from) = (store.buckets.gate(bucket).rule, from.clone());
-        let began_us = rule.keep_changes.map(|_| rule.feed_start.began_us);
-        // Also on a disk that no node asks, the period must begin soon.
-        let record =
-            began_us.map(|began_us| store.buckets.ledger.state.lock().record(store, bucket, began_us)).transpose()?;
-        if let (Task::Replace(kind), Some(record)) = (task, record) {
-            from = entries.entry(*kind, record.tidied[usize::from(*kind == Kind::Expiry)] + 1, &[]).min(to.clone());
+        let Chore { bucket, action, range: [from, to] } = chore;
+        let entries = BucketEntries::of(bucket);
+        let ledger = &store.buckets.ledger;
+
+        // This creates the record if the feed is new. That must happen soon even on a disk that no reader asks, because
+        // the disk's entries only count as complete from then on.
+        let rule = store.buckets.gate(bucket).rule;
+        let mut record: Option<Record> = None;
+        if rule.keep_changes.is_some() {
+            record = Some(ledger.state.lock().record(store, bucket, rule.feed_start.began_us)?);
         }
-        let rows = cursor.read(store, Keyspace::Names, &from, Some(to))?;
-        let Some((last, _)) = rows.last() else { return Ok(()) };
-        let last = entries.parts(last).map_or(0, |(stamp, _)| stamp);
-        let mut batch = match task {
-            Task::Replace(kind) => replacements(&*store.engine, &entries, *kind, &rows)?,
-            Task::Prune(kind) => removals(&*store.engine, &entries, *kind, &rows)?,
-            Task::Clear => rows.iter().map(|(row, _)| entries::write(row.clone(), None)).collect(),
+
+        // Replacing continues where the previous round has stopped.
+        let from = match (*action, record) {
+            (TidyAction::Replace(kind), Some(record)) => {
+                entries.entry_row(kind, record.tidied_upto(kind) + 1, &[]).min(to.clone())
+            }
+            _ => from.clone(),
         };
-        let (mut state, rule) = (store.buckets.ledger.state.lock(), store.buckets.gate(bucket).rule);
-        match (task, record.filter(|_| Some(rule.feed_start.began_us) == began_us)) {
-            (Task::Clear, _) if rule.keep_changes.is_none() => state.forget(bucket),
-            (Task::Replace(kind), Some(mut record)) => {
-                record.tidied[usize::from(*kind == Kind::Expiry)] = last;
+        let rows = cursor.read(store, Keyspace::Names, &from, Some(to))?;
+        let Some((last_row, _)) = rows.last() else { return Ok(()) };
+        let last_stamp = entries.stamp_and_name(last_row).map_or(0, |(stamp, _)| stamp);
+
+        let mut batch = match *action {
+            TidyAction::Replace(kind) => replace_earlier_entries(&*store.engine, &entries, kind, &rows)?,
+            TidyAction::Prune(kind) => prune_entries(&*store.engine, &entries, kind, &rows)?,
+            TidyAction::Clear => rows.iter().map(|(row, _)| entries::delete(row.clone())).collect(),
+        };
+
+        // The record changes in the same batch as the entries. The rule is read again, under the lock.
+        let mut state = ledger.state.lock();
+        let current_rule = store.buckets.gate(bucket).rule;
+        let is_same_period = current_rule.feed_start.began_us == rule.feed_start.began_us;
+        match (*action, record) {
+            (TidyAction::Clear, _) if current_rule.keep_changes.is_none() => state.forget_record(bucket),
+            (TidyAction::Replace(kind), Some(mut record)) if is_same_period => {
+                record.set_tidied_upto(kind, last_stamp);
                 batch.push(state.set_record(bucket, record));
             }
-            (Task::Prune(_), Some(mut record)) => {
-                record.since = record.since.max(last);
+            (TidyAction::Prune(_), Some(mut record)) if is_same_period => {
+                record.since = record.since.max(last_stamp);
                 batch.push(state.set_record(bucket, record));
             }
-            // The rule has changed since the round began.
+            // The feed was turned on or off since the round began, so the batch is dropped.
             _ => return Ok(()),
         }
         store.write_entries(batch, cursor.generation, Durability::Interval)
@@ -155,76 +221,117 @@ impl Job for Tidy {
 
     fn postpone(&mut self, store: &StoreCore, chore: Chore, error: &StoreError) {
         tracing::debug!(%error, bucket = chore.bucket, "kept changes are tidied later");
-        store.buckets.ledger.state.lock().may_have_leftovers |= matches!(chore.task, Task::Clear);
+
+        // Every round plans the other actions again, but it looks for leftovers only on request.
+        store.buckets.ledger.state.lock().may_have_leftovers |= matches!(chore.action, TidyAction::Clear);
     }
 }
 
-impl BucketState {
-    /// The index of expiry times must keep its entries from this time on, in µs since 1970.
-    pub(in crate::store) fn unnoted_expiries_us(&self) -> u64 {
-        if self.keeps_any_changes() { self.ledger.noted_us.load(Ordering::SeqCst) } else { u64::MAX }
-    }
-}
+/// The chores of one round of [`Tidy`], in the reverse order of their execution.
+fn plan_round(store: &StoreCore) -> Vec<Chore> {
+    let rules = store.buckets.rules();
+    let mut chores = Vec::new();
 
-impl Tidy {
-    fn chores(store: &StoreCore) -> Vec<Chore> {
-        let (rules, mut chores) = (store.buckets.rules(), Vec::new());
-        for (bucket, keep) in rules.by_bucket.iter().filter_map(|(bucket, rule)| Some((bucket, rule.keep_changes?))) {
-            let entries = Entries::of(bucket);
-            let chore =
-                |task, kind, upto| Chore { bucket: bucket.clone(), task, range: entries.between(kind, 0, upto) };
-            let (old, settled) =
-                (horizon_us(keep, store.dropped_until_us()), store.clock.now_us().saturating_sub(SETTLED_US));
-            chores
-                .extend([Kind::Mark, Kind::Copy, Kind::Expiry, Kind::Write].map(|it| chore(Task::Prune(it), it, old)));
-            chores.extend([Kind::Expiry, Kind::Write].map(|it| chore(Task::Replace(it), it, settled)));
+    for (bucket, rule) in &rules.by_bucket {
+        let Some(keep) = rule.keep_changes else { continue };
+        let entries = BucketEntries::of(bucket);
+        let too_old_upto = horizon_us(keep, store.dropped_until_us());
+        let settled_upto = store.clock.now_us().saturating_sub(SETTLED_US);
+
+        for kind in [EntryKind::Mark, EntryKind::Copy, EntryKind::Expiry, EntryKind::Write] {
+            let range = entries.between(kind, 0, too_old_upto);
+            chores.push(Chore { bucket: bucket.clone(), action: TidyAction::Prune(kind), range });
         }
-        chores.sort_by(|one, other| one.bucket.cmp(&other.bucket));
-        if rules.are_decided && std::mem::take(&mut store.buckets.ledger.state.lock().may_have_leftovers) {
-            let leftovers = buckets_with_entries(&*store.engine)
-                .filter(|bucket| store.buckets.gate(bucket).rule.keep_changes.is_none());
-            chores.extend(leftovers.map(|bucket| Chore {
-                range: Entries::of(&bucket).all(),
-                bucket,
-                task: Task::Clear,
-            }));
+        for kind in [EntryKind::Expiry, EntryKind::Write] {
+            let range = entries.between(kind, 0, settled_upto);
+            chores.push(Chore { bucket: bucket.clone(), action: TidyAction::Replace(kind), range });
         }
-        chores
     }
+    chores.sort_by(|one, other| one.bucket.cmp(&other.bucket));
+
+    // Until the rules are decided, a bucket that seems to have no feed may still have one.
+    if !rules.are_decided {
+        return chores;
+    }
+
+    let may_have_leftovers = std::mem::take(&mut store.buckets.ledger.state.lock().may_have_leftovers);
+    if may_have_leftovers {
+        for bucket in buckets_with_entries(&*store.engine) {
+            if store.buckets.gate(&bucket).rule.keep_changes.is_none() {
+                let range = BucketEntries::of(&bucket).all();
+                chores.push(Chore { bucket, action: TidyAction::Clear, range });
+            }
+        }
+    }
+    chores
 }
 
-/// After an error, the further buckets are left until the next start.
+/// The buckets that have any of the feed's rows on this disk. A read error ends the iteration, and the remaining
+/// buckets are left until the next start.
 fn buckets_with_entries(engine: &dyn Engine) -> impl Iterator<Item = String> {
-    let first_from = move |from: &[u8]| {
-        let rows = engine.scan(Keyspace::Names, from, Some(BUCKETS[1]), 1).ok()?;
-        Entries::bucket_of(&rows.first()?.0).map(str::to_owned)
-    };
-    std::iter::successors(first_from(BUCKETS[0]), move |bucket| first_from(&Entries::of(bucket).all()[1]))
+    std::iter::successors(first_bucket_from(engine, BUCKETS_START), move |bucket| {
+        let [_, end] = BucketEntries::of(bucket).all();
+        first_bucket_from(engine, &end)
+    })
 }
 
-pub(super) fn latest_stamp(engine: &dyn Engine, row: &[u8]) -> Result<Option<u64>, StoreError> {
+fn first_bucket_from(engine: &dyn Engine, from: &[u8]) -> Option<String> {
+    let rows = engine.scan(Keyspace::Names, from, Some(BUCKETS_END), 1).ok()?;
+    let (row, _) = rows.first()?;
+    BucketEntries::bucket_of(row).map(str::to_owned)
+}
+
+/// Reads a row whose value is a stamp.
+pub(super) fn stored_stamp(engine: &dyn Engine, row: &[u8]) -> Result<Option<u64>, StoreError> {
     Ok(engine.get(Keyspace::Names, row)?.and_then(|value| entries::read_stamp(&value)))
 }
 
-fn replacements(engine: &dyn Engine, entries: &Entries, kind: Kind, rows: &Rows) -> Result<Batch, StoreError> {
-    let (mut batch, mut met) = (Batch::new(), HashMap::new());
-    for (stamp, name) in rows.iter().filter_map(|(entry, _)| entries.parts(entry)) {
-        let latest = entries.latest(kind, name);
-        let earlier = met.insert(name, stamp).map_or_else(|| latest_stamp(engine, &latest), |it| Ok(Some(it)))?;
-        let replaced = earlier.filter(|earlier| *earlier < stamp);
-        batch.extend(replaced.map(|earlier| entries::write(entries.entry(kind, earlier, name), None)));
-        batch.push(entries::write(latest, Some(entries::stamp_value(stamp))));
+/// The writes that record each of these entries as the latest of its key, and remove the key's previous entry.
+fn replace_earlier_entries(
+    engine: &dyn Engine,
+    entries: &BucketEntries,
+    kind: EntryKind,
+    rows: &Rows,
+) -> Result<Batch, StoreError> {
+    let mut batch = Batch::new();
+    // The engine does not have this batch yet, so it cannot tell of a previous entry in the same page.
+    let mut latest_in_page = HashMap::new();
+
+    for (stamp, name) in rows.iter().filter_map(|(entry, _)| entries.stamp_and_name(entry)) {
+        let latest_row = entries.latest_row(kind, name);
+        let previous = match latest_in_page.insert(name, stamp) {
+            Some(previous) => Some(previous),
+            None => stored_stamp(engine, &latest_row)?,
+        };
+
+        if let Some(previous) = previous
+            && previous < stamp
+        {
+            batch.push(entries::delete(entries.entry_row(kind, previous, name)));
+        }
+        batch.push(entries::put_stamp(latest_row, stamp));
     }
     Ok(batch)
 }
 
-fn removals(engine: &dyn Engine, entries: &Entries, kind: Kind, rows: &Rows) -> Result<Batch, StoreError> {
+/// The writes that remove these entries. The row with a key's latest stamp goes too, unless it names a later entry.
+fn prune_entries(
+    engine: &dyn Engine,
+    entries: &BucketEntries,
+    kind: EntryKind,
+    rows: &Rows,
+) -> Result<Batch, StoreError> {
+    let has_latest_rows = matches!(kind, EntryKind::Write | EntryKind::Expiry);
     let mut batch = Batch::new();
+
     for (entry, _) in rows {
-        batch.push(entries::write(entry.clone(), None));
-        if let (Kind::Write | Kind::Expiry, Some((stamp, name))) = (kind, entries.parts(entry)) {
-            let latest = entries.latest(kind, name);
-            batch.extend((latest_stamp(engine, &latest)? <= Some(stamp)).then(|| entries::write(latest, None)));
+        batch.push(entries::delete(entry.clone()));
+
+        if has_latest_rows && let Some((stamp, name)) = entries.stamp_and_name(entry) {
+            let latest_row = entries.latest_row(kind, name);
+            if stored_stamp(engine, &latest_row)?.is_none_or(|latest| latest <= stamp) {
+                batch.push(entries::delete(latest_row));
+            }
         }
     }
     Ok(batch)
