@@ -1,8 +1,18 @@
-//! The indexes of JSON fields on this disk ([`index`](crate::index)). Their entries are in [`Keyspace::Names`], before all
-//! buckets, and are written in the same batch as their row.
+//! The secondary indexes on this disk: which exist, how far each is built, and which of them writes must update.
+//! [`index`](crate::index) decides what an object has in an index.
 //!
-//! Each index has a row with its [`Progress`]. That row alone says whether writes keep the entries up to date. If the catalogue
-//! did, a node that starts without it would spoil an index and later take it for complete (X5).
+//! An index consists of *entries*, engine rows that are sorted by the values of the indexed fields and name a key. They
+//! are in [`Keyspace::Names`], before the names of all buckets, and are written in the same batch as the key's row.
+//!
+//! Each index also has a row with its [`Progress`]. That row, not the catalogue, decides whether writes update the
+//! entries. Otherwise a query could be served from an index that lacks entries, which X5 forbids:
+//!
+//! 1. A node restarts, and does not know the catalogue yet.
+//! 2. It stores writes without updating the index.
+//! 3. It learns the catalogue, and takes the index for complete.
+//!
+//! `entries` computes what a write changes, `upkeep` builds and removes indexes, and `departures` remembers the entries
+//! that recent writes have replaced, for running queries.
 
 mod departures;
 mod entries;
@@ -22,43 +32,47 @@ use super::Indexes;
 use crate::engine::{Damage, Engine, EngineError, Keyspace};
 pub(super) use departures::{Departure, Departures, QueuedDepartures};
 pub(super) use entries::Indexing;
-use entries::Maintained;
+use entries::MaintainedIndex;
 pub use progress::IndexId;
 use progress::{Phase, Progress};
 pub(super) use upkeep::Upkeep;
 
-/// The first byte of all rows of indexes. No bucket begins with it.
+/// The first byte of all rows of indexes. No bucket name begins with it.
 const FIRST_BYTE: u8 = 1;
 
-/// What this node knows of its indexes.
+/// The state of this node's indexes.
 pub(super) struct LocalIndexes {
-    table: Mutex<Table>,
-    /// The part of the table that writes need, by bucket.
-    maintained: ArcSwap<HashMap<String, Arc<[Maintained]>>>,
-    /// Spares the writes of a node without indexes the look into `maintained`.
+    table: Mutex<IndexTable>,
+    /// The indexes that writes must update, by bucket. It is derived from `table`, and read without a lock.
+    maintained: ArcSwap<HashMap<String, Arc<[MaintainedIndex]>>>,
+    /// Whether `maintained` has any index. It saves a look-up for each write on a node without indexes.
     maintains_any: AtomicBool,
+    /// See [`are_lean`](Self::are_lean).
     are_lean: AtomicBool,
-    /// The positions in the indexes that keys have left lately. Writes add to them, and queries read them.
+    /// The entries that keys have recently lost. Writes add to them, and queries read them.
     pub(super) departures: Departures,
 }
 
 #[derive(Default)]
-struct Table {
-    /// The indexes in the catalogue. `None` until that is known.
+struct IndexTable {
+    /// The indexes in the catalogue. `None` until the catalogue is known.
     wanted: Option<BTreeSet<IndexId>>,
+    /// The indexes that are on this disk, in any phase, or are about to be built.
     held: BTreeMap<IndexId, Progress>,
-    /// Whether the rows with the progress were damaged at the start, so that `held` may lack some.
+    /// Whether the progress rows were damaged at the start, so that `held` may lack some indexes.
     is_incomplete: bool,
     /// How often an index has stopped being ready.
     resets: u64,
 }
 
-/// Proof that an index was ready at some moment.
+/// Proof that an index was ready at some moment. If two proofs are equal, it was also ready all the time in between.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Ready(u64);
+pub(super) struct ReadyProof {
+    resets: u64,
+}
 
 impl LocalIndexes {
-    /// Knows no index until [`load`](Self::load). `now` is the time of the steady clock.
+    /// The result has no indexes until [`load`](Self::load) is called. `now` is the time of the steady clock.
     pub(super) fn new(now: Duration) -> Self {
         Self {
             table: Mutex::default(),
@@ -69,8 +83,8 @@ impl LocalIndexes {
         }
     }
 
-    /// Reads the progress at a start. Fails only if the disk does: it is then unknown which entries the writes have to keep up
-    /// to date.
+    /// Reads the progress of all indexes when the store opens. Damaged rows are tolerated, but a failing disk is an
+    /// error, because it is then unknown which indexes the writes must update.
     pub(super) fn load(&self, engine: &dyn Engine) -> Result<(), EngineError> {
         let mut table = self.table.lock();
         match progress::read_all(engine) {
@@ -78,59 +92,74 @@ impl LocalIndexes {
             Err(EngineError::Damaged(_)) => table.is_incomplete = true,
             Err(error) => return Err(error),
         }
-        self.publish(&table);
+
+        self.publish_maintained(&table);
         Ok(())
     }
 
-    /// Returns how much of the index is built, in percent, unless it is ready.
-    pub(super) fn check(&self, id: &IndexId) -> Result<Ready, u8> {
+    /// Checks that an index is ready for queries. If it is not, the error is the percentage that is built.
+    pub(super) fn check(&self, id: &IndexId) -> Result<ReadyProof, u8> {
         let table = self.table.lock();
         match table.held.get(id) {
-            Some(progress) if progress.phase == Phase::Ready => Ok(Ready(table.resets)),
-            progress => Err(progress.map_or(0, Progress::percent)),
+            Some(progress) if progress.phase == Phase::Ready => Ok(ReadyProof { resets: table.resets }),
+            Some(progress) => Err(progress.percent()),
+            None => Err(0),
         }
     }
 
-    /// Whether the engine may drop the damaged rows. Each index has to be marked for a new build first, durably: afterwards
-    /// nothing tells that it lacks entries.
+    /// Whether the engine may drop the damaged rows. Each index must first be durably marked for a new build, because
+    /// afterwards nothing would show that it lacks entries.
     pub(super) fn can_lose(&self, damage: &Damage) -> bool {
         !concerns_indexes(damage) || self.table.lock().held.values().all(|progress| progress.phase == Phase::Clearing)
     }
 
-    /// Takes the progress that was written for an index. `None` if it is gone.
+    /// Puts the progress that was written for an index into effect. `None` means that the index was removed.
     fn install(&self, id: &IndexId, progress: Option<Progress>) {
         let mut table = self.table.lock();
         let is_wanted = table.wanted.as_ref().is_some_and(|wanted| wanted.contains(id));
-        let phase = progress.as_ref().map(|progress| progress.phase);
-        let before = match progress.or_else(|| is_wanted.then(Progress::default)) {
+        let new_phase = progress.as_ref().map(|progress| progress.phase);
+
+        let previous = match progress {
             Some(progress) => table.held.insert(id.clone(), progress),
+            // The index was defined again while it was being removed, so its build begins.
+            None if is_wanted => table.held.insert(id.clone(), Progress::default()),
             None => table.held.remove(id),
         };
-        let before = before.map(|progress| progress.phase);
-        table.resets += u64::from(before == Some(Phase::Ready));
-        if before != phase {
-            self.publish(&table);
+        let old_phase = previous.map(|progress| progress.phase);
+
+        if old_phase == Some(Phase::Ready) {
+            table.resets += 1;
+        }
+        if old_phase != new_phase {
+            self.publish_maintained(&table);
         }
     }
 
-    fn publish(&self, table: &Table) {
-        let mut by_bucket: HashMap<String, Vec<Maintained>> = HashMap::new();
-        for (id, progress) in table.held.iter().filter(|(_, progress)| progress.phase.is_maintained()) {
-            by_bucket.entry(id.bucket.clone()).or_default().push(Maintained::new(id, progress.phase == Phase::Ready));
+    /// Tells the writes which indexes to update from now on.
+    fn publish_maintained(&self, table: &IndexTable) {
+        let mut by_bucket: HashMap<String, Vec<MaintainedIndex>> = HashMap::new();
+        for (id, progress) in &table.held {
+            if progress.phase.is_maintained() {
+                by_bucket.entry(id.bucket.clone()).or_default().push(MaintainedIndex::new(id, progress.phase));
+            }
         }
+
         self.maintains_any.store(!by_bucket.is_empty(), Ordering::SeqCst);
-        self.maintained.store(Arc::new(by_bucket.into_iter().map(|(bucket, all)| (bucket, all.into())).collect()));
+        let maintained = by_bucket.into_iter().map(|(bucket, indexes)| (bucket, indexes.into())).collect();
+        self.maintained.store(Arc::new(maintained));
     }
 
-    /// Begins a write of the bucket. `None` if it has no indexes.
+    /// Begins the index updates for one write in the bucket. `None` if the bucket has no index to update.
     pub(super) fn begin_write(&self, bucket: &str) -> Option<Indexing> {
         if !self.maintains_any.load(Ordering::SeqCst) {
             return None;
         }
-        self.maintained.load().get(bucket).cloned().map(|indexes| Indexing::new(indexes, self.are_lean()))
+
+        let indexes = self.maintained.load().get(bucket)?.clone();
+        Some(Indexing::new(indexes, self.are_lean()))
     }
 
-    /// Whether writes of the bucket have entries to keep up to date.
+    /// Whether writes in the bucket have an index to update.
     pub(super) fn are_maintained_for(&self, bucket: &str) -> bool {
         self.maintained.load().contains_key(bucket)
     }
@@ -139,22 +168,33 @@ impl LocalIndexes {
         self.are_lean.fetch_or(version >= ClusterVersion::LEAN_INDEXES, Ordering::Relaxed);
     }
 
-    /// Whether entries name their neighbours, and go with the name of their key. An earlier release would neither keep the
-    /// neighbours up to date, nor give a renewed document its entries again.
+    /// Whether the cluster version allows *lean* indexes, which differ in two ways:
+    ///
+    /// - If an array gives a key several entries, each says where its [neighbours](crate::index::Neighbours) are. An
+    ///   earlier release would not keep the neighbours up to date.
+    /// - An expired document loses its entries when it is removed from listings. An earlier release would not add them
+    ///   again if the document is renewed.
     pub(super) fn are_lean(&self) -> bool {
         self.are_lean.load(Ordering::Relaxed)
     }
 }
 
-/// Whether entries may be lost, or rows may go back to a state that the entries do not have.
+/// Whether dropping the damaged rows could make an index wrong.
 fn concerns_indexes(damage: &Damage) -> bool {
-    let has_entries =
-        *damage.first < [FIRST_BYTE + 1][..] && damage.last.as_ref().is_none_or(|last| **last >= [FIRST_BYTE][..]);
-    damage.keyspace == Keyspace::Objects || damage.keyspace == Keyspace::Names && has_entries
+    // Objects may go back to a state that their entries do not match.
+    if damage.keyspace == Keyspace::Objects {
+        return true;
+    }
+
+    // The entries themselves may be lost.
+    let begins_before_end = *damage.first < [FIRST_BYTE + 1][..];
+    let ends_after_start = damage.last.as_ref().is_none_or(|last| **last >= [FIRST_BYTE][..]);
+    damage.keyspace == Keyspace::Names && begins_before_end && ends_after_start
 }
 
 impl Indexes<'_> {
-    /// Sets the indexes that the catalogue has. [`advance`](Self::advance) builds the new ones, and removes all others.
+    /// Sets the indexes that the catalogue defines. [`advance`](Self::advance) then builds the new ones, and removes
+    /// those that are not in the set.
     pub fn follow(&self, wanted: BTreeSet<IndexId>) {
         let mut table = self.core.indexes.table.lock();
         for id in &wanted {
@@ -169,10 +209,19 @@ impl Indexes<'_> {
         table.held.is_empty() && !table.is_incomplete
     }
 
-    /// The indexes of the catalogue that are not ready here, each with how much of it is built, in percent.
+    /// The catalogue's indexes that are not ready here, each with the percentage that is built.
     pub fn unfinished(&self) -> Vec<(IndexId, u8)> {
         let table = self.core.indexes.table.lock();
-        let held = table.wanted.iter().flatten().filter_map(|id| table.held.get_key_value(id));
-        held.filter(|(_, it)| it.phase != Phase::Ready).map(|(id, it)| (id.clone(), it.percent())).collect()
+        let Some(wanted) = &table.wanted else { return Vec::new() };
+
+        let mut unfinished = Vec::new();
+        for id in wanted {
+            if let Some(progress) = table.held.get(id)
+                && progress.phase != Phase::Ready
+            {
+                unfinished.push((id.clone(), progress.percent()));
+            }
+        }
+        unfinished
     }
 }

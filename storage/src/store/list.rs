@@ -1,4 +1,15 @@
-//! Listings: the keys of a bucket in order, each with a summary of its object.
+//! Reads one page of a listing or an index query from this disk. The coordinator merges the pages of several replicas.
+//!
+//! Objects are stored in the order of their tokens, so a listing walks the *index of names* instead. That has a row for
+//! each key with a value, in byte order. The page gets each key together with a summary of its object.
+//!
+//! A query (a [`Search`]) works the same way, but walks a secondary index. There, a *position* takes the place of the
+//! key: the encoded values of the indexed fields, followed by the key. In a plain listing, a position is just the key.
+//!
+//! With a delimiter, keys that share the text up to that delimiter form a *folder*, which the client sees as one item.
+//!
+//! `selection` describes what is listed, `names` walks the index, and `reader` reads the objects. `nominations` and
+//! `departed` serve only queries, and `hinted` lists the hints of a fallback.
 
 mod departed;
 mod hinted;
@@ -8,7 +19,7 @@ mod reader;
 mod selection;
 
 use bytes::Bytes;
-use rondo_ring::{Epoch, PartitionId, PartitionSet};
+use rondo_ring::{Epoch, PartitionSet};
 use rondo_simulation::{mutant, reached};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -17,9 +28,9 @@ use crate::index::Search;
 use crate::key::check_bucket;
 use crate::versions::Object;
 pub use departed::Departed;
-use names::{Step, Walk};
+use names::{Walk, WalkStep};
 use nominations::Nominations;
-use reader::RowReader;
+use reader::{RowReader, SizedRow};
 pub use selection::Selection;
 
 /// The maximum number of names examined for one page, including those of other partitions.
@@ -32,20 +43,22 @@ pub struct ListRange {
     pub bucket: String,
     /// The keys and their order.
     pub selection: Selection,
-    /// The page begins after this key.
+    /// The page begins after this key or position.
     pub after: Option<String>,
     /// The partitions whose keys are listed.
     pub partitions: PartitionSet,
-    /// List only these keys, in order, with tombstones. If there are none, list all keys that have a value.
+    /// If this is not empty, the page has only these keys, in this order, including those that are deleted. Otherwise
+    /// it has all selected keys that have a value.
     pub keys: Vec<String>,
 }
 
-/// One key of a page. Pages have no keys without a value, because the index of names has none.
+/// One key of a page. A key without a value is listed only on request, because the index of names lacks it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// The key.
+    /// The key, or its position in the index for a query.
     pub key: String,
-    /// The summary of the object ([`Object::summary`], or [`Search::reduce`]). `None` if the object is damaged here, which is not a vote.
+    /// The summary of the object ([`Object::summary`], or [`Search::reduce`] for a query). `None` if the object is
+    /// damaged here. This replica then does not count towards the key's quorum.
     pub summary: Option<Object>,
     /// The stored row, if the listing is [with values](Selection::with_values) and the row is small.
     pub envelope: Option<Bytes>,
@@ -56,28 +69,29 @@ pub struct Listed {
 pub struct ListPage {
     /// The keys of the requested partitions, except those in `untrusted`.
     pub rows: Vec<Listed>,
-    /// The last key that the page covers, which need not be in `rows`. `None` if the page covers the range to its end, or all
-    /// requested keys.
+    /// The last key that the page covers, which need not be in `rows`. `None` if the page covers the range to its end,
+    /// or has all requested keys.
     pub through: Option<String>,
-    /// The requested partitions in which this disk may lack writes, also because they have moved on since the listing
-    /// was planned. The page does not cover them.
+    /// The requested partitions that the page does not cover, because this disk may lack writes in them, or because
+    /// they have moved since the listing was planned.
     pub untrusted: PartitionSet,
-    /// The keys after which the page leaves out the rest of their folder, in order. Each has a value here, so the folder
-    /// exists unless another replica has deleted the key.
+    /// The keys after which the page leaves out the rest of their folder, in order. Each has a value here, so the
+    /// folder exists unless another replica has deleted the key.
     pub skips: Vec<String>,
     /// The state of the index, for a search.
     pub index: Option<IndexState>,
-    /// The keys that have left the page, for a search that [looks back](Search::look_back).
+    /// The keys that writes have recently moved out of the page, for a search that [looks back](Search::look_back).
     pub departed: Option<Departed>,
 }
 
-/// What a replica says of the index that a search goes through.
+/// The state of the index that a search uses, on the replica that has read the page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IndexState {
-    /// It is complete. `has_skipped`: whether some key exceeds a limit. Only the first page tells.
+    /// The index is complete. `has_skipped` says whether it has left out a key that exceeds one of its limits. That is
+    /// checked only for the first page.
     #[allow(missing_docs, reason = "described above")]
     Ready { has_skipped: bool },
-    /// This percentage of it is built. The page covers no partition.
+    /// This percentage of the index is built. The page covers no partition.
     Building(u8),
 }
 
@@ -87,31 +101,37 @@ impl ListPage {
         Self { rows: Vec::new(), through: None, untrusted, skips: Vec::new(), index: None, departed: None }
     }
 
-    /// Equal pages have equal digests. Others collide with a probability of 2⁻⁶⁴.
+    /// Equal pages have equal digests. Different pages collide with a probability of 2⁻⁶⁴.
     pub fn digest(&self) -> u64 {
         self.digest_with(|_| None)
     }
 
-    /// `unread` returns the digest of an envelope that belongs into the page, but was not read.
-    fn digest_with(&self, unread: impl Fn(&str) -> Option<u64>) -> u64 {
-        let text = |text: &String| xxh3_64(text.as_bytes());
-        let index = match self.index {
+    /// `unread_digest` returns the digest of a key's envelope, if that belongs in the page but was not read.
+    fn digest_with(&self, unread_digest: impl Fn(&str) -> Option<u64>) -> u64 {
+        let hash_text = |text: &String| xxh3_64(text.as_bytes());
+        let index_state = match self.index {
             None => 0,
             Some(IndexState::Ready { has_skipped }) => 1 + u64::from(has_skipped),
             Some(IndexState::Building(percent)) => 3 + u64::from(percent),
         };
-        let mut parts = vec![index, self.through.as_ref().map_or(0, text), self.rows.len() as u64];
+        let mut parts = vec![index_state, self.through.as_ref().map_or(0, hash_text), self.rows.len() as u64];
+
         for Listed { key, summary, envelope } in &self.rows {
-            // The summary follows from the envelope.
+            // The summary is derived from the envelope, so it is hashed only for a row without one.
             let digest = match envelope {
                 Some(envelope) => Object::digest(envelope),
-                None => unread(key).or_else(|| Object::digest(&summary.as_ref()?.encode())),
+                None if let Some(digest) = unread_digest(key) => Some(digest),
+                None => summary.as_ref().and_then(|summary| Object::digest(&summary.encode())),
             };
-            parts.extend([text(key), digest.unwrap_or(0)]);
+            parts.extend([hash_text(key), digest.unwrap_or(0)]);
         }
+
         parts.extend(self.untrusted.words());
-        parts.extend(self.skips.iter().map(text));
-        parts.extend(self.departed.iter().flat_map(|departed| &departed.positions).map(text));
+        parts.extend(self.skips.iter().map(hash_text));
+        if let Some(departed) = &self.departed {
+            parts.extend(departed.positions.iter().map(hash_text));
+        }
+
         xxh3_64(&Vec::from_iter(parts.into_iter().flat_map(u64::to_le_bytes)))
     }
 }
@@ -123,8 +143,8 @@ impl ListRange {
     }
 
     /// Up to `count` positions whose rows a page will probably read next.
-    fn next_to_read<'a>(&self, names: &'a Walk<'_>, count: usize) -> Vec<&'a str> {
-        let mut positions = names.upcoming();
+    fn next_to_read<'a>(&self, walk: &'a Walk<'_>, count: usize) -> Vec<&'a str> {
+        let mut positions = walk.upcoming();
         positions.retain(|position| self.covers(position));
 
         // A page usually needs only the first key of each folder.
@@ -137,10 +157,11 @@ impl ListRange {
 }
 
 impl Store {
-    /// Returns a page of a bucket's keys in byte order, each with a summary of its object. It contains the keys of the
-    /// requested partitions that have a value, even if that has expired, or the requested keys. The page ends at
-    /// `rows_max` rows, once it has `bytes_max` bytes, or after many keys of other partitions. It does not cover
-    /// partitions that have moved on since the epoch `planned`.
+    /// Returns a page of a bucket's keys, each with a summary of its object. It has the keys of the requested
+    /// partitions that have a value, even an expired one, or else the keys that [`ListRange::keys`] names.
+    ///
+    /// The page ends at `rows_max` rows, once it has `bytes_max` bytes, or after many keys of other partitions. It does
+    /// not cover partitions that have moved since the epoch `planned`.
     pub fn list(
         &self,
         range: &ListRange,
@@ -151,7 +172,8 @@ impl Store {
         self.core.list(&mut RowReader::for_page(&self.core, range), planned, rows_max, bytes_max)
     }
 
-    /// Returns the [digest](ListPage::digest) of the page that [`list`](Self::list) would return, without reading large values.
+    /// Returns the [digest](ListPage::digest) of the page that [`list`](Self::list) would return, without reading
+    /// large values.
     pub fn list_digest(
         &self,
         range: &ListRange,
@@ -178,40 +200,47 @@ impl StoreCore {
         }
 
         let range = reader.range;
-        let mut page = ListPage::empty(self.uncounted(range, planned));
-        match &range.selection.search {
-            _ if !range.keys.is_empty() => self.fill_requested(&mut page, reader, bytes_max),
-            _ if check_bucket(&range.bucket).is_err() => {}
-            Some(search) => self.fill_hits(&mut page, reader, search, rows_max, bytes_max)?,
-            None => self.fill(&mut page, reader, rows_max, bytes_max)?,
+        let mut page = ListPage::empty(self.untrusted_among(range, planned));
+
+        if !range.keys.is_empty() {
+            self.fill_with_requested_keys(&mut page, reader, bytes_max);
+        } else if check_bucket(&range.bucket).is_ok() {
+            match &range.selection.search {
+                Some(search) => self.fill_from_index(&mut page, reader, search, rows_max, bytes_max)?,
+                None => self.fill_by_walk(&mut page, reader, rows_max, bytes_max)?,
+            }
         }
-        // A partition that was distrusted or moved meanwhile may have lost rows before they were read.
-        self.uncounted(range, planned).iter().for_each(|partition| page.untrusted.insert(partition));
-        let ListPage { rows, untrusted, .. } = &mut page;
-        rows.retain(|row| !untrusted.covers(range.selection.token_of(&range.bucket, &row.key)));
+
+        // A partition that has moved or become untrusted meanwhile may have lost rows before they were read.
+        for partition in self.untrusted_among(range, planned).iter() {
+            page.untrusted.insert(partition);
+        }
+        page.rows.retain(|row| !page.untrusted.covers(range.selection.token_of(&range.bucket, &row.key)));
         Ok(page)
     }
 
-    /// The answer to a search can end early, because its documents are whole.
-    fn fill_requested(&self, page: &mut ListPage, reader: &mut RowReader<'_>, bytes_max: usize) {
+    /// Adds the rows of [`ListRange::keys`].
+    fn fill_with_requested_keys(&self, page: &mut ListPage, reader: &mut RowReader<'_>, bytes_max: usize) {
         let range = reader.range;
-        let mut bytes = 0;
+        let mut page_bytes = 0;
 
         for (index, key) in range.keys.iter().enumerate() {
             let upcoming = |count| range.keys[index + 1..].iter().take(count).map(String::as_str).collect();
-            let Some((row, size)) = reader.read(key, None, upcoming) else { continue };
+            let Some(SizedRow { row, bytes }) = reader.read(key, None, upcoming) else { continue };
+            page_bytes += bytes;
 
-            bytes += size;
-            page.through = (bytes >= bytes_max && range.selection.search.is_some()).then(|| row.key.clone());
-            page.rows.push(row);
-            if page.through.is_some() {
-                break;
+            // Only the page of a search can end early, because it has whole documents instead of summaries.
+            if page_bytes >= bytes_max && range.selection.search.is_some() {
+                page.through = Some(row.key.clone());
+                page.rows.push(row);
+                return;
             }
+            page.rows.push(row);
         }
     }
 
-    /// Only an index that is complete before and after the page was read has a vote (X5).
-    fn fill_hits(
+    /// Fills the page of a search. The page counts only if the index is complete both before and after it is read (X5).
+    fn fill_from_index(
         &self,
         page: &mut ListPage,
         reader: &mut RowReader<'_>,
@@ -221,36 +250,58 @@ impl StoreCore {
     ) -> Result<(), StoreError> {
         let range = reader.range;
         let id = IndexId { bucket: range.bucket.clone(), fields: search.fields.clone() };
-        let before = self.indexes.check(&id);
+        let readiness = self.indexes.check(&id);
 
-        if before.is_ok() || mutant("searches an unfinished index") {
-            let began = self.clock.steady();
-            self.fill(page, reader, rows_max, bytes_max)?;
-
-            // This comes after the rows, because keys also move while those are read.
-            self.add_departed(page, range, search, began, bytes_max);
-
-            let has_skipped = range.after.is_none() && self.has_skipped(range, search)?;
-            page.index = Some(IndexState::Ready { has_skipped });
+        if mutant("searches an unfinished index") {
+            return self.read_index(page, reader, search, rows_max, bytes_max);
         }
 
-        let was_ready_throughout = before.is_ok() && self.indexes.check(&id) == before;
-        if !was_ready_throughout && !mutant("searches an unfinished index") {
+        if readiness.is_ok() {
+            self.read_index(page, reader, search, rows_max, bytes_max)?;
+        }
+
+        let was_ready_throughout = readiness.is_ok() && self.indexes.check(&id) == readiness;
+        if !was_ready_throughout {
             reached("searches of an unfinished index");
+            let percent_built = readiness.err().unwrap_or(0);
             page.untrusted = range.partitions.clone();
-            page.index = Some(IndexState::Building(before.err().unwrap_or(0)));
+            page.index = Some(IndexState::Building(percent_built));
             page.departed = None;
         }
         Ok(())
     }
 
-    fn has_skipped(&self, range: &ListRange, search: &Search) -> Result<bool, StoreError> {
-        let selection = range.selection.skipped_by(search);
-        let first = Walk::new(&*self.engine, &ListRange { selection, ..range.clone() }).next();
-        Ok(first.map_err(|error| self.counters.damaged_or(error))? != Step::End)
+    /// Fills the page of a search, on the assumption that the index is complete.
+    fn read_index(
+        &self,
+        page: &mut ListPage,
+        reader: &mut RowReader<'_>,
+        search: &Search,
+        rows_max: usize,
+        bytes_max: usize,
+    ) -> Result<(), StoreError> {
+        let range = reader.range;
+        let began = self.clock.steady();
+        self.fill_by_walk(page, reader, rows_max, bytes_max)?;
+
+        // This comes after the rows, because keys also move within the index while the rows are read.
+        self.add_departed(page, range, search, began, bytes_max);
+
+        let is_first_page = range.after.is_none();
+        let has_skipped = is_first_page && self.has_skipped_keys(range, search)?;
+        page.index = Some(IndexState::Ready { has_skipped });
+        Ok(())
     }
 
-    fn fill(
+    /// Whether the index has left out any key because it exceeds a limit. Each such key has a special entry (X4).
+    fn has_skipped_keys(&self, range: &ListRange, search: &Search) -> Result<bool, StoreError> {
+        let skipped = ListRange { selection: range.selection.skipped_by(search), ..range.clone() };
+        let first = Walk::new(&*self.engine, &skipped).next().map_err(|error| self.counters.damaged_or(error))?;
+        Ok(first != WalkStep::End)
+    }
+
+    /// Walks the index of names or a secondary index, and adds rows until the page is full or the range ends.
+    fn fill_by_walk(
         &self,
         page: &mut ListPage,
         reader: &mut RowReader<'_>,
@@ -258,52 +309,71 @@ impl StoreCore {
         bytes_max: usize,
     ) -> Result<(), StoreError> {
         let range = reader.range;
-        let (selection, now_us, mut names) = (&range.selection, self.clock.now_us(), Walk::new(&*self.engine, range));
-        if names.may_lack_some() {
+        let selection = &range.selection;
+        let now_us = self.clock.now_us();
+
+        let mut walk = Walk::new(&*self.engine, range);
+        if walk.is_damaged() {
             return Err(StoreError::Damaged);
         }
-        // A page begins inside a folder if its first keys were deleted elsewhere. So may be the next ones: all are listed.
-        let entered = range.after.as_deref().and_then(|after| selection.folder_of(after));
-        let (mut looked_at, mut bytes, mut nominations) = (0, 0, Nominations::default());
         if selection.delimiter.is_empty() {
-            names.expect(rows_max);
+            walk.expect_at_least(rows_max);
         }
 
+        // A page begins inside a folder if the folder's first keys were deleted on another replica. The next keys may
+        // be deleted there too, so the rest of that folder is listed in full.
+        let entered_folder = range.after.as_deref().and_then(|after| selection.folder_of(after));
+        let mut examined = 0;
+        let mut page_bytes = 0;
+        let mut nominations = Nominations::default();
+
         page.through = loop {
-            let key = match names.next().map_err(|error| self.counters.damaged_or(error))? {
-                Step::Key(key) => key,
-                Step::Stopped(key) => break Some(key),
-                Step::End => break None,
+            let position = match walk.next().map_err(|error| self.counters.damaged_or(error))? {
+                WalkStep::Position(position) => position,
+                WalkStep::Stopped(position) => break Some(position),
+                WalkStep::End => break None,
             };
-            looked_at += 1;
+            examined += 1;
+
             let rows_left = rows_max.saturating_sub(page.rows.len() + 1);
-            let upcoming = |count: usize| range.next_to_read(&names, count.min(rows_left));
-            let (row, size) = reader.read(&key, Some(&mut nominations), upcoming).unzip();
-            let summary = row.as_ref().and_then(|row| row.summary.as_ref());
-            let is_live = summary.is_some_and(|object| object.live(now_us).next().is_some());
-            bytes += size.unwrap_or(0);
-            page.rows.extend(row);
-            if page.rows.len() >= rows_max || bytes >= bytes_max || looked_at >= NAMES_MAX || nominations.is_spent() {
-                break Some(key);
+            let upcoming = |count: usize| range.next_to_read(&walk, count.min(rows_left));
+            let mut is_live = false;
+            if let Some(SizedRow { row, bytes }) = reader.read(&position, Some(&mut nominations), upcoming) {
+                is_live = row.summary.as_ref().is_some_and(|object| object.live(now_us).next().is_some());
+                page_bytes += bytes;
+                page.rows.push(row);
             }
-            if let Some(folder) = selection.folder_of(&key).filter(|folder| is_live && Some(*folder) != entered) {
-                names.jump(&selection.last_in(folder));
-                bytes += key.len();
-                page.skips.push(key);
+
+            let is_full = page.rows.len() >= rows_max || page_bytes >= bytes_max;
+            let has_worked_enough = examined >= NAMES_MAX || nominations.has_reached_limit();
+            if is_full || has_worked_enough {
+                break Some(position);
+            }
+
+            // One live key shows that its folder exists, so the rest of the folder need not be read.
+            if is_live
+                && let Some(folder) = selection.folder_of(&position)
+                && Some(folder) != entered_folder
+            {
+                walk.jump_past(&selection.last_in(folder));
+                page_bytes += position.len();
+                page.skips.push(position);
             }
         };
         Ok(())
     }
 
-    /// The partitions of the range whose reads do not count, or that have moved on since the listing was planned.
-    fn uncounted(&self, range: &ListRange, planned: Epoch) -> PartitionSet {
-        let partitions = &range.partitions;
-        let mut uncounted = PartitionSet::empty(partitions.of());
-        let counts = |partition: &PartitionId| {
-            let (first, _) = partitions.of().tokens(*partition);
-            self.is_trusted(first, &range.bucket) && self.accepts_read(first, planned)
-        };
-        partitions.iter().filter(|partition| !counts(partition)).for_each(|partition| uncounted.insert(partition));
-        uncounted
+    /// The partitions of the range in which this disk may lack writes, or that have moved since the epoch `planned`.
+    fn untrusted_among(&self, range: &ListRange, planned: Epoch) -> PartitionSet {
+        let partition_count = range.partitions.of();
+        let mut untrusted = PartitionSet::empty(partition_count);
+
+        for partition in range.partitions.iter() {
+            let (first_token, _) = partition_count.tokens(partition);
+            if !self.is_trusted(first_token, &range.bucket) || !self.accepts_read(first_token, planned) {
+                untrusted.insert(partition);
+            }
+        }
+        untrusted
     }
 }

@@ -1,14 +1,16 @@
-//! The entries that keys have recently had in an index (X7).
+//! Remembers the index entries that recent writes have replaced, so that a running query misses no key (X7).
 //!
-//! A query reads an index over some time, so a key can pass it in the other direction:
+//! A query reads an index page by page, and a key can move past it in the opposite direction:
 //!
 //! 1. A query has read the scores from 100 down to 50.
 //! 2. A write raises Ann's score from 20 to 80.
 //! 3. The query reads the scores from 50 down, and Ann is no longer among them.
 //!
-//! So a write that changes the entries of a key leaves the old ones here, and a page also names the keys that have left its
-//! part of the index since the query began. The log is in memory. It does not depend on any query, so a replica can take over
-//! in the middle of one.
+//! So a write that changes a key's entries logs the old ones here, as a [`Departure`]. Each page of a query then also
+//! names the keys that have left its part of the index since the query began (`list/departed.rs`).
+//!
+//! The log is in memory, and limited in size. It does not depend on any query, so another replica can take over in the
+//! middle of one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -20,23 +22,23 @@ use rondo_ring::PartitionId;
 use crate::index::Versions;
 use crate::store::ClusterClock;
 
-/// The memory of the departures of all indexes.
+/// The memory that the departures of all indexes may take together.
 const BYTES_MAX: usize = 16 << 20;
-/// The number of departures that a reader takes at a time. Writes wait for the same lock.
+/// The number of departures that a query reads while it holds the lock. Writes wait for the same lock.
 const READ_AT_ONCE: usize = 1_024;
 
-/// The beginning of the entries of an index, which identifies it.
-pub(in crate::store) type IndexHead = Arc<[u8]>;
+/// The bytes that all entries of an index begin with. They identify the index.
+pub(in crate::store) type IndexPrefix = Arc<[u8]>;
 
 /// The entries that a key had in one index before a write changed them.
 pub(in crate::store) struct Departure {
-    pub(in crate::store) index: IndexHead,
+    pub(in crate::store) index: IndexPrefix,
     pub(in crate::store) key: Box<str>,
     pub(in crate::store) versions: Versions,
 }
 
 impl Departure {
-    /// Its approximate size in a log.
+    /// The approximate memory that the departure takes in a log.
     fn bytes(&self) -> usize {
         size_of::<Self>() + size_of::<(Duration, Arc<Self>)>() + self.key.len() + self.versions.heap_bytes()
     }
@@ -46,18 +48,20 @@ impl Departure {
 #[derive(Clone, Copy)]
 pub(in crate::store) struct QueuedDepartures(u64);
 
-/// The departures of all indexes. Its times are those of the steady clock.
+/// The departures of all indexes. All times in it are readings of the steady clock.
 pub(in crate::store) struct Departures {
+    /// When the store was opened. Earlier departures are unknown.
     started_at: Duration,
-    state: Mutex<State>,
+    state: Mutex<DepartureLogs>,
 }
 
 #[derive(Default)]
-struct State {
-    /// The departures of the writes in the engine's queue, which limits their number.
+struct DepartureLogs {
+    /// The departures of the writes in the engine's queue, by the id of the write. That queue limits their number.
     queued: BTreeMap<u64, Vec<Arc<Departure>>>,
-    next_id: u64,
-    logs: BTreeMap<IndexHead, Log>,
+    last_id: u64,
+    logs: BTreeMap<IndexPrefix, Log>,
+    /// The size of all logs together.
     bytes: usize,
     /// When a row of each partition was last copied from another replica.
     copied_at: BTreeMap<PartitionId, Duration>,
@@ -66,12 +70,12 @@ struct State {
 /// The departures of one index.
 #[derive(Default)]
 struct Log {
-    /// The oldest comes first. Each has a time at which its write was published already.
+    /// The oldest comes first. Each has a time at which readers could already see its write.
     departures: VecDeque<(Duration, Arc<Departure>)>,
     /// The number of departures that were dropped from the front.
     dropped: usize,
     bytes: usize,
-    /// The log lacks no departure after this time.
+    /// The log has every departure after this time.
     complete_since: Duration,
 }
 
@@ -80,22 +84,22 @@ impl Departures {
         Self { started_at, state: Mutex::default() }
     }
 
-    /// Takes the departures of a write before it is queued. Afterwards would be too late: a page could miss both the old entry
-    /// and its departure.
+    /// Registers the departures of a write. Call it before the write is queued, or a page could miss both the old entry
+    /// and its departure. Pass the result to [`finish`](Self::finish).
     pub(in crate::store) fn queue(&self, departures: Vec<Arc<Departure>>) -> Option<QueuedDepartures> {
         if departures.is_empty() {
             return None;
         }
 
         let mut state = self.state.lock();
-        state.next_id += 1;
-        let id = state.next_id;
+        state.last_id += 1;
+        let id = state.last_id;
         state.queued.insert(id, departures);
         Some(QueuedDepartures(id))
     }
 
-    /// Moves the departures of a write to their logs, once the write is published or has failed. Only now do they get their time,
-    /// because a query that began while the write was queued needs them too.
+    /// Moves the departures of a write to their logs, once readers can see the write or it has failed. They get their
+    /// time only now, because a query that began while the write was queued needs them too.
     pub(in crate::store) fn finish(&self, write: Option<QueuedDepartures>, clock: &ClusterClock) {
         let Some(QueuedDepartures(id)) = write else { return };
         let mut state = self.state.lock();
@@ -107,11 +111,11 @@ impl Departures {
         }
 
         while state.bytes > BYTES_MAX {
-            state.drop_one();
+            state.drop_oldest();
         }
     }
 
-    /// Notes that a row was copied from another replica. Its earlier departures have stayed there.
+    /// Notes that a row was copied from another replica. The key's earlier departures are only in that replica's log.
     pub(in crate::store) fn note_copy(&self, partition: PartitionId, now: Duration) {
         self.state.lock().copied_at.insert(partition, now);
     }
@@ -122,33 +126,40 @@ impl Departures {
         partitions.filter_map(|partition| state.copied_at.get(&partition).copied()).max().unwrap_or_default()
     }
 
-    /// Begins the log of an index that has been built just now.
-    pub(super) fn begin(&self, index: &[u8], now: Duration) {
-        self.remove(index);
+    /// Begins the log of an index whose build has just finished.
+    pub(super) fn begin_log(&self, index: &[u8], now: Duration) {
+        self.remove_log(index);
         self.state.lock().logs.insert(index.into(), Log { complete_since: now, ..Log::default() });
     }
 
     /// Drops the log of an index that is not ready.
-    pub(super) fn remove(&self, index: &[u8]) {
+    pub(super) fn remove_log(&self, index: &[u8]) {
         let mut state = self.state.lock();
         if let Some(log) = state.logs.remove(index) {
             state.bytes -= log.bytes;
         }
     }
 
-    /// Visits the departures of an index from a time on. Returns the time after which none was missing.
+    /// Visits the departures of an index from the time `since` on, including those of queued writes. Returns the time
+    /// after which the log was complete. If that is later than `since`, the caller may have missed departures.
     pub(in crate::store) fn visit(&self, index: &[u8], since: Duration, mut visit: impl FnMut(&Departure)) -> Duration {
-        // Both are read under one lock. Otherwise a write could finish in between, and be in neither.
+        // The queue and the log are read under one lock. Otherwise a write could finish in between, and be in neither.
         let state = self.state.lock();
-        let queued = Vec::from_iter(state.queued.values().flatten().filter(|it| *it.index == *index).cloned());
-        let numbers = state.logs.get(index).map_or(0..0, |log| log.numbers_since(since));
+        let all_queued = state.queued.values().flatten();
+        let queued = Vec::from_iter(all_queued.filter(|departure| *departure.index == *index).cloned());
+        let numbers = match state.logs.get(index) {
+            Some(log) => log.numbers_since(since),
+            None => 0..0,
+        };
         drop(state);
 
         for departure in queued {
             visit(&departure);
         }
+
         for first in numbers.clone().step_by(READ_AT_ONCE) {
-            for departure in self.read(index, first..numbers.end.min(first + READ_AT_ONCE)) {
+            let end = numbers.end.min(first + READ_AT_ONCE);
+            for departure in self.read(index, first..end) {
                 visit(&departure);
             }
         }
@@ -163,12 +174,13 @@ impl Departures {
         let state = self.state.lock();
         let Some(log) = state.logs.get(index) else { return Vec::new() };
 
-        let kept = numbers.filter_map(|number| log.departures.get(number.checked_sub(log.dropped)?));
-        kept.map(|(_, departure)| departure.clone()).collect()
+        let offsets = numbers.filter_map(|number| number.checked_sub(log.dropped));
+        let remaining = offsets.filter_map(|offset| log.departures.get(offset));
+        remaining.map(|(_, departure)| departure.clone()).collect()
     }
 }
 
-impl State {
+impl DepartureLogs {
     fn push(&mut self, departure: Arc<Departure>, now: Duration) {
         let bytes = departure.bytes();
         self.bytes += bytes;
@@ -179,15 +191,15 @@ impl State {
     }
 
     /// Drops the oldest departure of the largest log, so that a busy index does not end the queries of a quiet one.
-    fn drop_one(&mut self) {
+    fn drop_oldest(&mut self) {
         let log = self.logs.values_mut().max_by_key(|log| log.bytes).expect("invariant: the bytes are in a log");
-        let (at, departure) = log.departures.pop_front().expect("invariant: a log with bytes has a departure");
+        let (logged_at, departure) = log.departures.pop_front().expect("invariant: a log with bytes has a departure");
 
         let bytes = departure.bytes();
         self.bytes -= bytes;
         log.bytes -= bytes;
         log.dropped += 1;
-        log.complete_since = at;
+        log.complete_since = logged_at;
 
         if log.departures.len() < log.departures.capacity() / 4 {
             log.departures.shrink_to_fit();
@@ -196,7 +208,8 @@ impl State {
 }
 
 impl Log {
-    /// The numbers of the departures from a time on. They count from the first departure that the log ever had.
+    /// The numbers of the departures from the time `since` on. They count from the first departure that the log ever
+    /// had, so they stay valid while a query has released the lock.
     fn numbers_since(&self, since: Duration) -> std::ops::Range<usize> {
         let earlier = self.departures.partition_point(|(at, _)| *at < since);
         self.dropped + earlier..self.dropped + self.departures.len()

@@ -1,4 +1,10 @@
-//! The entries that change with a row.
+//! Computes which index entries a write adds and removes.
+//!
+//! An *entry* is an engine row whose key consists of the index's prefix, the encoded values of the indexed fields (the
+//! *terms*) and the object's key. An object can have several entries in one index, because of siblings and arrays.
+//!
+//! A write creates an [`Indexing`], and shows it the object before and after. The difference between their entries goes
+//! into the same batch as the object's row.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -7,112 +13,125 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::IndexId;
-use super::departures::{Departure, IndexHead};
+use super::departures::{Departure, IndexPrefix};
+use super::progress::Phase;
 use crate::Key;
 use crate::engine::{Batch, Keyspace, Write};
 use crate::index::{IndexFields, Neighbours, Versions};
 use crate::versions::Object;
 
-/// An index whose entries follow the writes.
-pub(super) struct Maintained {
+/// An index that writes keep up to date.
+pub(super) struct MaintainedIndex {
     fields: IndexFields,
-    head: IndexHead,
-    /// Whether every row has its entries already.
+    prefix: IndexPrefix,
+    /// Whether the build has finished, so that every object already has its entries.
     is_complete: bool,
 }
 
-impl Maintained {
-    pub(super) fn new(id: &IndexId, is_complete: bool) -> Self {
-        Self { fields: id.fields.clone(), head: id.head().into(), is_complete }
+impl MaintainedIndex {
+    pub(super) fn new(id: &IndexId, phase: Phase) -> Self {
+        Self { fields: id.fields.clone(), prefix: id.prefix().into(), is_complete: phase == Phase::Ready }
     }
 }
 
-/// One write of a key whose bucket has indexes.
+/// The index updates for one write of a key whose bucket has indexes.
 pub(in crate::store) struct Indexing {
-    indexes: Arc<[Maintained]>,
-    /// See [`LocalIndexes::are_lean`](super::LocalIndexes::are_lean).
+    indexes: Arc<[MaintainedIndex]>,
+    /// Whether entries store their neighbours. See [`LocalIndexes::are_lean`](super::LocalIndexes::are_lean).
     is_lean: bool,
-    /// The envelope that the write builds on.
+    /// The stored envelope that the write replaces.
     before: Cell<Option<Bytes>>,
 }
 
 impl Indexing {
-    pub(super) fn new(indexes: Arc<[Maintained]>, is_lean: bool) -> Self {
+    pub(super) fn new(indexes: Arc<[MaintainedIndex]>, is_lean: bool) -> Self {
         Self { indexes, is_lean, before: Cell::default() }
     }
 
-    /// Notes the stored envelope, which has been decoded.
+    /// Notes the stored envelope that the write replaces. The caller must have verified it by decoding it.
     pub(in crate::store) fn builds_on(&self, envelope: &Bytes) {
         self.before.set(Some(envelope.clone()));
     }
 
-    /// Returns the changed entries, and the departures. `envelope` is empty if the row is removed. `is_known`: whether the stored row
-    /// is sure to be the one that the entries belong to.
-    pub(in crate::store) fn changes(self, key: &Key, envelope: &Bytes, is_known: bool) -> (Batch, Vec<Arc<Departure>>) {
+    /// Returns the changes to the entries when the key's row becomes `envelope`, which is empty if the row is removed.
+    /// Also returns the [`Departure`]s, from which running queries learn that the key has moved within an index.
+    ///
+    /// `has_old_entries` says whether the stored entries are sure to match the replaced envelope.
+    pub(in crate::store) fn changes(
+        self,
+        key: &Key,
+        envelope: &Bytes,
+        has_old_entries: bool,
+    ) -> (Batch, Vec<Arc<Departure>>) {
         let before = self.before.take().and_then(|before| Object::decode_verified(&before).ok());
-        let after = Some(envelope).filter(|it| !it.is_empty()).and_then(|it| Object::decode_verified(it).ok());
+        let after = if envelope.is_empty() { None } else { Object::decode_verified(envelope).ok() };
         let old = self.versions_of(before.as_ref());
         let new = self.versions_of(after.as_ref());
 
-        let batch = self.changed_entries(key, &old, &new, is_known);
+        let batch = self.changed_entries(key, &old, &new, has_old_entries);
 
         let mut departures = Vec::new();
         for ((index, old), new) in self.indexes.iter().zip(old).zip(&new) {
-            // All old entries count, also those that stay: a new item in an array can take the position from one of them.
-            // A key that enters or leaves the index does not match throughout any query that is running.
-            if old != *new && !old.is_empty() && !new.is_empty() {
-                departures.push(Arc::new(Departure {
-                    index: index.head.clone(),
-                    key: key.key().into(),
-                    versions: old,
-                }));
+            // A key that enters or leaves the index does not match for the whole duration of any running query, so
+            // those queries may miss it.
+            let has_moved = old != *new && !old.is_empty() && !new.is_empty();
+            if has_moved {
+                // The departure has all old entries, even those that stay. A query finds a key at its first entry in
+                // the range, and a new item in an array can take that role from an entry that stays.
+                let departure = Departure { index: index.prefix.clone(), key: key.key().into(), versions: old };
+                departures.push(Arc::new(departure));
             }
         }
         (batch, departures)
     }
 
-    /// The changed entries of all indexes, if the row goes from one object to the other. Unless the first
-    /// `is_known` to have its entries, all those of the second are written.
-    pub(in crate::store) fn between(&self, key: &Key, objects: [Option<&Object>; 2], is_known: bool) -> Batch {
+    /// Returns the changes to the entries of all indexes when a key goes from the first object to the second.
+    ///
+    /// `has_old_entries` says whether the first object's entries are sure to be stored. If not, all entries of the
+    /// second object are written, including those that the two have in common.
+    pub(in crate::store) fn between(&self, key: &Key, objects: [Option<&Object>; 2], has_old_entries: bool) -> Batch {
         let [old, new] = objects.map(|object| self.versions_of(object));
-        self.changed_entries(key, &old, &new, is_known)
+        self.changed_entries(key, &old, &new, has_old_entries)
     }
 
-    /// The versions of an object in each index.
+    /// What the versions of an object have in each index, in the order of `self.indexes`.
     fn versions_of(&self, object: Option<&Object>) -> SmallVec<Versions, 1> {
         let fields: SmallVec<_, 2> = self.indexes.iter().map(|index| &index.fields).collect();
         Versions::of_each(object.unwrap_or(&Object::default()), &fields)
     }
 
-    fn changed_entries(&self, key: &Key, old: &[Versions], new: &[Versions], is_known: bool) -> Batch {
+    fn changed_entries(&self, key: &Key, old: &[Versions], new: &[Versions], has_old_entries: bool) -> Batch {
         let mut batch = Batch::new();
         for (index, (old, new)) in self.indexes.iter().zip(old.iter().zip(new)) {
             let old = old.entries();
             let new = new.entries();
 
-            let group = IndexId::part_of(key.group().filter(|_| index.fields.is_grouped()));
-            let mut write = |terms: &str, value| {
-                let entry = [&index.head[..], &group, terms.as_bytes(), key.key().as_bytes()].concat();
-                batch.push(Write { keyspace: Keyspace::Names, key: entry.into(), value });
+            let group = key.group().filter(|_| index.fields.is_grouped());
+            let group_prefix = IndexId::group_prefix(group);
+            let entry_row = |terms: &str| -> Bytes {
+                [&index.prefix[..], &group_prefix, terms.as_bytes(), key.key().as_bytes()].concat().into()
             };
 
             for terms in old.keys() {
                 if !new.contains_key(terms) {
-                    write(terms, None);
+                    batch.push(Write { keyspace: Keyspace::Names, key: entry_row(terms), value: None });
                 }
             }
+
             for (terms, neighbours) in &new {
-                let is_stored = is_known && index.is_complete && old.get(terms) == Some(neighbours);
+                // An entry whose neighbours change is written again even if its value will be empty, because it may
+                // have been stored with neighbours before the node last started.
+                let is_stored = has_old_entries && index.is_complete && old.get(terms) == Some(neighbours);
                 if !is_stored {
-                    write(terms, Some(self.value(*neighbours)));
+                    let value = Some(self.entry_value(*neighbours));
+                    batch.push(Write { keyspace: Keyspace::Names, key: entry_row(terms), value });
                 }
             }
         }
         batch
     }
 
-    /// An entry whose neighbours change is written again even if it gets no value, because an earlier start may have given it one.
-    fn value(&self, neighbours: Neighbours) -> Bytes {
+    fn entry_value(&self, neighbours: Neighbours) -> Bytes {
         if self.is_lean { neighbours.encode().into() } else { Bytes::new() }
     }
 }

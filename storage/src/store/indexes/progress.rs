@@ -1,4 +1,8 @@
-//! How far an index is built or removed, and the row that stores this. Byte table: `docs/internals/formats.md`.
+//! The identity of a secondary index on disk, and the row that stores how far it is built or removed.
+//!
+//! The background work on an index (`upkeep.rs`) goes through a series of [`Phase`]s, a page of rows at a time. It
+//! saves its [`Progress`] after each page, and continues from there after a restart. docs/internals/formats.md has the
+//! byte tables.
 
 use std::collections::BTreeMap;
 
@@ -10,89 +14,96 @@ use super::FIRST_BYTE;
 use crate::engine::{Engine, EngineError, Keyspace, Order, Write};
 use crate::index::IndexFields;
 
-/// The beginning of the rows with the progress.
-const PROGRESS: [u8; 2] = [FIRST_BYTE, 0];
-/// The number of such rows that are read at once.
+/// The prefix of the progress rows.
+const PROGRESS_PREFIX: [u8; 2] = [FIRST_BYTE, 0];
+/// The exclusive end of the progress rows.
+const PROGRESS_END: [u8; 2] = [FIRST_BYTE, 1];
+/// The number of progress rows that are read at once.
 const PAGE_ROWS: usize = 1_024;
 
-/// An index on a disk. Its name does not matter there, so renaming it costs nothing.
+/// Identifies an index on a disk. The index's name is not part of it, so renaming an index costs nothing.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IndexId {
     /// The name of the bucket.
     pub bucket: String,
-    /// The fields.
+    /// The indexed fields.
     pub fields: IndexFields,
 }
 
 impl IndexId {
-    /// The beginning of its entries.
-    pub(in crate::store) fn head(&self) -> Vec<u8> {
-        [&[FIRST_BYTE], self.bucket.as_bytes(), &[0], &xxh3_64(&self.json()).to_be_bytes()].concat()
+    /// The bytes that all entries of this index begin with.
+    pub(in crate::store) fn prefix(&self) -> Vec<u8> {
+        let definition_hash = xxh3_64(&self.definition_json()).to_be_bytes();
+        [&[FIRST_BYTE], self.bucket.as_bytes(), &[0], &definition_hash].concat()
     }
 
-    /// What follows the head in the entries of a group. The length keeps each group apart from those that begin with its name.
-    pub(in crate::store) fn part_of(group: Option<KeyGroup<'_>>) -> Vec<u8> {
-        let part = |name: &str| [&(name.len() as u16).to_be_bytes(), name.as_bytes()].concat();
-        group.map(KeyGroup::name).map(part).unwrap_or_default()
+    /// The bytes that follow the index's prefix in the entries of a group. They are empty without a group.
+    pub(in crate::store) fn group_prefix(group: Option<KeyGroup<'_>>) -> Vec<u8> {
+        let Some(group) = group else { return Vec::new() };
+        let name = group.name();
+
+        // The length keeps a group's entries apart from those of groups whose names begin with its name.
+        [&(name.len() as u16).to_be_bytes(), name.as_bytes()].concat()
     }
 
-    fn json(&self) -> Vec<u8> {
+    fn definition_json(&self) -> Vec<u8> {
         serde_json::to_vec(&self.fields).expect("a definition is JSON")
     }
 
-    /// The write that stores the progress, or removes it.
-    pub(super) fn note(&self, progress: Option<&Progress>) -> Write {
-        let value = progress.map(|Progress { phase, after, done, total }| {
-            let length = (after.len() as u16).to_le_bytes();
-            [&[*phase as u8][..], &done.to_le_bytes(), &total.to_le_bytes(), &length, after, &self.json()].concat()
-        });
-        let key = [&PROGRESS, &self.head()[1..]].concat();
-        Write { keyspace: Keyspace::Names, key: key.into(), value: value.map(Bytes::from) }
+    /// The write that stores the progress of this index. With `None`, it removes the progress row.
+    pub(super) fn progress_write(&self, progress: Option<&Progress>) -> Write {
+        // The index's prefix begins with `FIRST_BYTE`, which `PROGRESS_PREFIX` already has.
+        let key = [&PROGRESS_PREFIX, &self.prefix()[1..]].concat();
+        let value = progress.map(|progress| encode(self, progress));
+        Write { keyspace: Keyspace::Names, key: key.into(), value }
     }
 }
 
-/// The stages of an index, in their order. One that is dropped or damaged goes back to the first.
+/// The stages of an index, in their order. An index that is dropped or damaged goes back to the first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
-    /// Entries of an earlier time are removed.
+    /// Any entries that are left from an earlier build are removed.
     #[default]
     Clearing,
-    /// The keys of the bucket are counted, for the percentage.
+    /// The bucket's keys are counted, so that the build can report a percentage.
     Counting,
-    /// The keys in the index of names get their entries.
+    /// The keys that have a *name* get their entries. A name is the row by which listings find a key with a value.
     Named,
-    /// Before cluster version 9, expired and deleted documents do so too, although they have no name.
+    /// Before cluster version 9, expired and deleted documents get their entries too, although they have no name.
     Unnamed,
+    /// The index is complete, and serves queries.
     Ready,
 }
 
 impl Phase {
     const ALL: [Self; 5] = [Self::Clearing, Self::Counting, Self::Named, Self::Unnamed, Self::Ready];
 
-    /// Whether writes keep the entries up to date.
+    /// Whether writes keep the entries up to date in this phase.
     pub(super) fn is_maintained(self) -> bool {
         self >= Self::Named
     }
 }
 
-/// Where the work on an index goes on.
+/// Where the work on an index continues.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Progress {
     pub(super) phase: Phase,
-    /// The last row of the engine that this phase has dealt with. Empty at its beginning.
+    /// The last engine row that this phase has processed. Empty at the beginning of a phase.
     pub(super) after: Vec<u8>,
-    /// The number of keys that the build has dealt with, and the number that were counted before.
+    /// The number of keys that the build has processed.
     pub(super) done: u64,
+    /// The number of keys that [`Phase::Counting`] has found.
     pub(super) total: u64,
 }
 
 impl Progress {
-    /// 0 to 99.
+    /// How much of an unfinished index is built, from 0 to 99.
     pub(super) fn percent(&self) -> u8 {
-        (self.done.saturating_mul(100) / self.total.max(1)).min(99) as u8
+        let percent = self.done.saturating_mul(100) / self.total.max(1);
+        percent.min(99) as u8
     }
 
-    /// The beginning of the next phase.
+    /// The progress at the beginning of the next phase.
     pub(super) fn next_phase(&self) -> Self {
         let phase = Phase::ALL.get(self.phase as usize + 1).copied().unwrap_or(Phase::Ready);
         Self { phase, after: Vec::new(), ..*self }
@@ -101,24 +112,47 @@ impl Progress {
 
 /// Reads the progress of all indexes. A row that cannot be decoded is left out, so its index is built again.
 pub(super) fn read_all(engine: &dyn Engine) -> Result<BTreeMap<IndexId, Progress>, EngineError> {
-    let (mut all, mut from) = (BTreeMap::new(), PROGRESS.to_vec());
+    let mut all = BTreeMap::new();
+    let mut from = PROGRESS_PREFIX.to_vec();
+
     loop {
-        let rows =
-            engine.scan_part(Keyspace::Names, &from, &[FIRST_BYTE, 1], Order::Ascending, PAGE_ROWS, usize::MAX)?.rows;
-        let Some((last, _)) = rows.last() else { return Ok(all) };
+        let page = engine.scan_part(Keyspace::Names, &from, &PROGRESS_END, Order::Ascending, PAGE_ROWS, usize::MAX)?;
+        let Some((last, _)) = page.rows.last() else { return Ok(all) };
+
         from = [last, &[0][..]].concat();
-        all.extend(rows.iter().filter_map(|(key, value)| decode(key, value)));
+        all.extend(page.rows.iter().filter_map(|(key, value)| decode(key, value)));
     }
 }
 
+/// The value of a progress row. It ends with the index's definition, because the row key has only a hash of it.
+fn encode(id: &IndexId, progress: &Progress) -> Bytes {
+    let parts: [&[u8]; _] = [
+        &[progress.phase as u8],
+        &progress.done.to_le_bytes(),
+        &progress.total.to_le_bytes(),
+        &(progress.after.len() as u16).to_le_bytes(),
+        &progress.after,
+        &id.definition_json(),
+    ];
+    parts.concat().into()
+}
+
 fn decode(key: &[u8], value: &[u8]) -> Option<(IndexId, Progress)> {
-    let bucket = std::str::from_utf8(key.strip_prefix(&PROGRESS)?.split(|byte| *byte == 0).next()?).ok()?;
+    let bucket = key.strip_prefix(&PROGRESS_PREFIX)?.split(|byte| *byte == 0).next()?;
+    let bucket = std::str::from_utf8(bucket).ok()?;
+
     let (phase, rest) = value.split_first()?;
     let (done, rest) = rest.split_first_chunk()?;
     let (total, rest) = rest.split_first_chunk()?;
-    let (length, rest) = rest.split_first_chunk()?;
-    let (after, fields) = rest.split_at_checked(u16::from_le_bytes(*length).into())?;
-    let (done, total) = (u64::from_le_bytes(*done), u64::from_le_bytes(*total));
-    let progress = Progress { phase: *Phase::ALL.get(usize::from(*phase))?, after: after.to_vec(), done, total };
-    Some((IndexId { bucket: bucket.into(), fields: serde_json::from_slice(fields).ok()? }, progress))
+    let (after_length, rest) = rest.split_first_chunk()?;
+    let (after, definition) = rest.split_at_checked(u16::from_le_bytes(*after_length).into())?;
+
+    let progress = Progress {
+        phase: *Phase::ALL.get(usize::from(*phase))?,
+        after: after.to_vec(),
+        done: u64::from_le_bytes(*done),
+        total: u64::from_le_bytes(*total),
+    };
+    let id = IndexId { bucket: bucket.into(), fields: serde_json::from_slice(definition).ok()? };
+    Some((id, progress))
 }

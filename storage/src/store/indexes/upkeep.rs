@@ -1,8 +1,13 @@
-//! Builds and removes indexes in the background, one page at a time, and each index in turn.
+//! Builds and removes secondary indexes in the background. The node calls [`Indexes::advance`] repeatedly, and the
+//! indexes take turns, one page of rows at a time.
 //!
-//! A step queues its entries and then the new progress, under one generation of the engine. So the progress is on disk only if
-//! the entries are (E6, E7), and the work goes on from there after a crash. It takes effect in memory only once it is written.
-//! The next step waits for the writes that began before that, because they have followed the previous phase.
+//! Each page goes through these steps:
+//!
+//! 1. Queue the page's entries and then the index's new [`Progress`], under the same generation of the engine. The
+//!    engine stores no later write of a generation once one has failed (E6, E7). So the progress is on disk only if the
+//!    entries are, and the work can continue from there after a crash.
+//! 2. Once the progress is written, put it into effect in memory. Writes follow the new phase from then on.
+//! 3. Wait for the writes that began before that, because they still follow the previous phase.
 
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
@@ -12,9 +17,9 @@ use rondo_ring::Epoch;
 use rondo_simulation::{mutant, reached};
 use smallvec::SmallVec;
 
-use super::entries::{Indexing, Maintained};
+use super::entries::{Indexing, MaintainedIndex};
 use super::progress::{self, IndexId, Phase, Progress};
-use super::{LocalIndexes, concerns_indexes};
+use super::{IndexTable, LocalIndexes, concerns_indexes};
 use crate::Key;
 use crate::engine::{Batch, Durability, Engine, EngineError, Keyspace, Write};
 use crate::store::directory::disk_space::AllowedWrites;
@@ -24,200 +29,288 @@ use crate::store::rows::prefetch::prefetch;
 use crate::store::write::StoredState;
 use crate::store::{Indexes, IoMode, Rebuild, RowPart, StoreCore, StoreError};
 
-/// The number of keys that get their entries in one step.
-const KEYS_PER_STEP: usize = 512;
-/// A step also ends with the key that brings its entries to this number. With long arrays, they would fill the writer's queue.
-const ENTRIES_PER_STEP: usize = 4_096;
-/// The number of names that one step counts, and of entries that it removes. Neither reads an object.
-const NAMES_PER_STEP: usize = 8_192;
+/// The number of keys that get their entries in one page.
+const KEYS_PER_PAGE: usize = 512;
+/// A page also ends with the key that brings its entries to this number. Otherwise keys with long arrays would fill the
+/// engine's write queue.
+const ENTRIES_PER_PAGE: usize = 4_096;
+/// The number of rows in a page that counts keys or removes entries. Neither reads an object, so the page is larger.
+const CHEAP_ROWS_PER_PAGE: usize = 8_192;
+/// Appended to a prefix, this is above all rows with that prefix. Eight bytes would not be enough: a token can consist
+/// of eight such bytes, but then a bucket name follows.
+const ABOVE_ALL_ROWS: [u8; 9] = [u8::MAX; 9];
 
-/// The state between two steps.
+/// The state between two calls of [`Indexes::advance`].
 #[derive(Default)]
 pub(in crate::store) struct Upkeep {
-    /// The index of the last step.
-    last: Option<IndexId>,
-    /// The writes for which the next step waits.
-    earlier: Option<EarlierWrites>,
-    /// The progress that is among them, and the generation in which it was queued.
-    queued: Option<(u64, Option<Progress>)>,
+    /// The index that the last page belonged to.
+    last_index: Option<IndexId>,
+    /// The writes that must be done before the work continues.
+    awaited: Option<EarlierWrites>,
+    /// The progress of `last_index`, if it is queued for the disk and not yet in effect.
+    queued: Option<QueuedProgress>,
+}
+
+struct QueuedProgress {
+    /// The engine's generation when the progress was queued.
+    generation: u64,
+    /// `None` if the index is being removed, and has no entries left.
+    progress: Option<Progress>,
 }
 
 /// What an index needs next.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Need {
+enum IndexTask {
+    /// Go back to [`Phase::Clearing`].
     Reset,
-    Removal,
+    /// Remove the entries, and finally the progress row.
+    Remove,
+    /// Continue through the phases until the index is ready.
     Build,
 }
 
 impl Indexes<'_> {
-    /// Does the next step, on a thread that may wait for the disk. [`Rebuild::Advanced`] follows a full page, after which the
-    /// caller may pause. After an error, and once it is finished, call it again in a second.
+    /// Does the next step, on a thread that may wait for the disk. It returns [`Rebuild::Advanced`] after a full page,
+    /// and the caller may then pause. After an error or [`Rebuild::Finished`], call it again in a second.
     pub fn advance(&self) -> Result<Rebuild, StoreError> {
-        let (store, mut upkeep) = (self.core, self.upkeep.lock());
+        let store = self.core;
+        let mut upkeep = self.upkeep.lock();
         if store.serving.get().is_none() {
             return Ok(Rebuild::Finished);
         }
-        if upkeep.earlier.is_some_and(|earlier| !store.writes.in_flight.are_done(earlier)) {
+        if upkeep.awaited.is_some_and(|awaited| !store.writes.in_flight.are_done(awaited)) {
             return Ok(Rebuild::Waiting);
         }
-        if let (Some((generation, progress)), Some(id)) = (upkeep.queued.take(), &upkeep.last) {
-            if store.engine.generation() != generation {
-                return Err(EngineError::Write("a write failed during the step".into()).into());
-            }
-            match progress.as_ref().map(|progress| progress.phase) {
-                Some(Phase::Ready) => store.indexes.departures.begin(&id.head(), store.clock.steady()),
-                _ => store.indexes.departures.remove(&id.head()),
-            }
-            store.indexes.install(id, progress);
-            upkeep.earlier = Some(store.writes.in_flight.earlier());
+
+        if let Some(queued) = upkeep.queued.take()
+            && let Some(id) = &upkeep.last_index
+        {
+            put_into_effect(store, id, queued)?;
+            upkeep.awaited = Some(store.writes.in_flight.earlier());
             return Ok(Rebuild::Waiting);
         }
-        let Some((id, progress, need)) = store.indexes.next_index(&*store.engine, upkeep.last.as_ref())? else {
+
+        let Some((id, progress, task)) = store.indexes.next_task(&*store.engine, upkeep.last_index.as_ref())? else {
             return Ok(Rebuild::Finished);
         };
         let generation = store.engine.generation();
-        upkeep.last = Some(id.clone());
-        let step = Step { store, id: &id, progress: &progress, generation };
-        let next = match need {
-            Need::Reset => Some(Progress::default()),
-            Need::Removal => Some(step.clear()?).filter(|next| next.phase == Phase::Clearing),
-            Need::Build => Some(step.build()?),
-        };
-        // After a reset the engine may drop damaged rows, which it records apart from its log.
-        let durability = if need == Need::Reset { Durability::Fsync } else { Durability::Interval };
-        store.write_entries(SmallVec::from([id.note(next.as_ref())]), generation, durability)?;
-        let was_full = next.as_ref().is_some_and(|next| !next.after.is_empty());
-        (upkeep.earlier, upkeep.queued) = (Some(store.writes.in_flight.earlier()), Some((generation, next)));
-        Ok(if was_full { Rebuild::Advanced } else { Rebuild::Waiting })
+        upkeep.last_index = Some(id.clone());
+
+        let next = IndexPage { store, id: &id, progress: &progress, generation }.run(task)?;
+        let page_was_full = next.as_ref().is_some_and(|next| !next.after.is_empty());
+
+        // A reset allows the engine to drop damaged rows. The engine records that outside its commit log, so the reset
+        // must be durable first.
+        let durability = if task == IndexTask::Reset { Durability::Fsync } else { Durability::Interval };
+        store.write_entries(SmallVec::from([id.progress_write(next.as_ref())]), generation, durability)?;
+        upkeep.awaited = Some(store.writes.in_flight.earlier());
+        upkeep.queued = Some(QueuedProgress { generation, progress: next });
+
+        Ok(if page_was_full { Rebuild::Advanced } else { Rebuild::Waiting })
     }
+}
+
+/// Makes writes and queries follow the progress that has left the engine's queue. Fails if it may not be on disk.
+fn put_into_effect(store: &StoreCore, id: &IndexId, queued: QueuedProgress) -> Result<(), StoreError> {
+    if store.engine.generation() != queued.generation {
+        return Err(EngineError::Write("a write failed during the step".into()).into());
+    }
+
+    let is_ready = queued.progress.as_ref().is_some_and(|progress| progress.phase == Phase::Ready);
+    if is_ready {
+        store.indexes.departures.begin_log(&id.prefix(), store.clock.steady());
+    } else {
+        store.indexes.departures.remove_log(&id.prefix());
+    }
+
+    store.indexes.install(id, queued.progress);
+    Ok(())
 }
 
 impl LocalIndexes {
-    /// The first index after `last` that needs something.
-    fn next_index(
+    /// Finds the next index that needs work. The search begins after `last` and wraps around.
+    fn next_task(
         &self,
         engine: &dyn Engine,
         last: Option<&IndexId>,
-    ) -> Result<Option<(IndexId, Progress, Need)>, StoreError> {
+    ) -> Result<Option<(IndexId, Progress, IndexTask)>, StoreError> {
         let is_damaged = engine.damage().iter().any(concerns_indexes);
+
+        // The progress rows were damaged at the start, and can now be read. Writes have not updated their indexes in
+        // the meantime, so each begins again with the first phase.
         if !is_damaged && self.table.lock().is_incomplete {
-            let found = progress::read_all(engine)?;
+            let stored = progress::read_all(engine)?;
             let mut table = self.table.lock();
-            table.held.extend(found.into_keys().map(|id| (id, Progress::default())));
+            table.held.extend(stored.into_keys().map(|id| (id, Progress::default())));
             table.is_incomplete = false;
         }
+
         let table = self.table.lock();
-        let need = |(id, progress): (&IndexId, &Progress)| {
-            let is_wanted = table.wanted.as_ref().map(|wanted| wanted.contains(id));
-            let need = match (progress.phase, is_wanted) {
-                (Phase::Clearing, _) if is_damaged => return None,
-                (Phase::Clearing, Some(false)) => Need::Removal,
-                _ if is_damaged => Need::Reset,
-                (_, Some(false)) => Need::Reset,
-                (Phase::Ready, _) | (_, None) => return None,
-                (_, Some(true)) => Need::Build,
-            };
-            Some((id.clone(), progress.clone(), need))
-        };
-        let later = table.held.range((last.map_or(Unbounded, Excluded), Unbounded));
-        Ok(later.chain(&table.held).find_map(need))
+        let after_last = table.held.range((last.map_or(Unbounded, Excluded), Unbounded));
+        for (id, progress) in after_last.chain(&table.held) {
+            let task = if is_damaged { task_during_damage(progress.phase) } else { table.task_for(id, progress.phase) };
+            if let Some(task) = task {
+                return Ok(Some((id.clone(), progress.clone(), task)));
+            }
+        }
+        Ok(None)
     }
 }
 
-/// One page of the work on an index. Each function returns the progress after it.
-struct Step<'a> {
+/// While the engine has damage that concerns indexes, every index is reset, and then waits until the damage is gone.
+fn task_during_damage(phase: Phase) -> Option<IndexTask> {
+    if phase == Phase::Clearing { None } else { Some(IndexTask::Reset) }
+}
+
+impl IndexTable {
+    /// What an index needs in order to match the catalogue. It needs nothing while the catalogue is unknown.
+    fn task_for(&self, id: &IndexId, phase: Phase) -> Option<IndexTask> {
+        let is_wanted = self.wanted.as_ref()?.contains(id);
+        match phase {
+            Phase::Ready if is_wanted => None,
+            _ if is_wanted => Some(IndexTask::Build),
+            Phase::Clearing => Some(IndexTask::Remove),
+            // Writes must stop adding entries before the entries can be removed.
+            _ => Some(IndexTask::Reset),
+        }
+    }
+}
+
+/// One page of the work on an index.
+struct IndexPage<'a> {
     store: &'a Arc<StoreCore>,
     id: &'a IndexId,
+    /// The progress before this page.
     progress: &'a Progress,
+    /// The engine's generation, under which all writes of the page are queued.
     generation: u64,
 }
 
-impl Step<'_> {
+impl IndexPage<'_> {
+    /// Queues the page's writes, and returns the progress after it. `None` if the index is now completely removed.
+    fn run(&self, task: IndexTask) -> Result<Option<Progress>, StoreError> {
+        match task {
+            IndexTask::Reset => Ok(Some(Progress::default())),
+            IndexTask::Remove => {
+                let next = self.clear()?;
+                let may_have_entries = next.phase == Phase::Clearing;
+                Ok(may_have_entries.then_some(next))
+            }
+            IndexTask::Build => Ok(Some(self.build()?)),
+        }
+    }
+
     fn build(&self) -> Result<Progress, StoreError> {
-        let (bucket, progress) = (&self.id.bucket, self.progress);
-        let names = [bucket.as_bytes(), &[0]].concat();
+        let bucket = &self.id.bucket;
+        let progress = self.progress;
+        // Each key with a value has a row in `Keyspace::Names`, which consists of this prefix and the key.
+        let names_prefix = [bucket.as_bytes(), &[0]].concat();
+
         match progress.phase {
             Phase::Clearing => self.clear(),
             Phase::Counting => {
-                let (rows, next) = self.read(Keyspace::Names, &names, NAMES_PER_STEP)?;
-                Ok(Progress { total: progress.total + rows.len() as u64, ..next })
+                let (names, next) = self.read_row_keys(Keyspace::Names, &names_prefix, CHEAP_ROWS_PER_PAGE)?;
+                Ok(Progress { total: progress.total + names.len() as u64, ..next })
             }
             Phase::Named => {
-                let key = |name: &Bytes| Key::new(bucket, std::str::from_utf8(&name[names.len()..]).ok()?).ok();
-                let (count, next) = self.add_entries(Keyspace::Names, &names, key)?;
+                let key_of = |name: &Bytes| {
+                    let key = std::str::from_utf8(&name[names_prefix.len()..]).ok()?;
+                    Key::new(bucket, key).ok()
+                };
+                let (count, next) = self.add_entries(Keyspace::Names, &names_prefix, key_of)?;
                 Ok(Progress { done: progress.done + count as u64, ..next })
             }
             Phase::Unnamed if self.store.buckets.gate(bucket).holds_documents() && !self.store.indexes.are_lean() => {
-                let key = |row: &Bytes| Key::from_row(row_of_dead(row)).ok().filter(|key| key.bucket() == bucket);
-                self.add_entries(Keyspace::Meta, &dead_row(&[]), key).map(|(_, next)| next)
+                // The deleted and expired keys of all buckets are listed together.
+                let key_of = |row: &Bytes| Key::from_row(row_of_dead(row)).ok().filter(|key| key.bucket() == bucket);
+                let (_, next) = self.add_entries(Keyspace::Meta, &dead_row(&[]), key_of)?;
+                Ok(next)
             }
             Phase::Unnamed | Phase::Ready => Ok(progress.next_phase()),
         }
     }
 
+    /// Removes the next entries of the index.
     fn clear(&self) -> Result<Progress, StoreError> {
         self.store.check_space(AllowedWrites::Deletes)?;
-        let (rows, next) = self.read(Keyspace::Names, &self.id.head(), NAMES_PER_STEP)?;
-        self.write(rows.into_iter().map(|key| Write { keyspace: Keyspace::Names, key, value: None }).collect())?;
+        let (entries, next) = self.read_row_keys(Keyspace::Names, &self.id.prefix(), CHEAP_ROWS_PER_PAGE)?;
+
+        let removals = entries.into_iter().map(|key| Write { keyspace: Keyspace::Names, key, value: None });
+        self.write(removals.collect())?;
         Ok(next)
     }
 
-    /// Indexes the keys that the next rows with a prefix name. Also returns the number of these rows.
+    /// Reads the next rows with a prefix, and indexes the key that `key_of` finds in each. Returns the number of rows
+    /// processed, and the progress after them.
     fn add_entries(
         &self,
         keyspace: Keyspace,
         prefix: &[u8],
         key_of: impl Fn(&Bytes) -> Option<Key>,
     ) -> Result<(usize, Progress), StoreError> {
-        let index = Indexing::new([Maintained::new(self.id, false)].into(), self.store.indexes.are_lean());
-        let ((rows, next), mut entries) = (self.read(keyspace, prefix, KEYS_PER_STEP)?, 0);
+        let index = MaintainedIndex::new(self.id, self.progress.phase);
+        let indexing = Indexing::new([index].into(), self.store.indexes.are_lean());
+        let (rows, next) = self.read_row_keys(keyspace, prefix, KEYS_PER_PAGE)?;
 
         let keys: Vec<Key> = rows.iter().filter_map(&key_of).collect();
         prefetch(&*self.store.engine, keys.iter().map(Key::row), RowPart::Whole);
 
-        for (count, row) in (1..).zip(&rows) {
-            if let Some(key) = key_of(row).filter(|_| !mutant("builds no index")) {
-                entries += self.add_entries_of(&key, &index)?;
+        let mut entries = 0;
+        for (processed, row) in (1..).zip(&rows) {
+            let Some(key) = key_of(row) else { continue };
+            if mutant("builds no index") {
+                continue;
             }
-            if entries >= ENTRIES_PER_STEP {
-                return Ok((count, Progress { after: row.to_vec(), ..*self.progress }));
+
+            entries += self.add_entries_of(&key, &indexing)?;
+            if entries >= ENTRIES_PER_PAGE {
+                return Ok((processed, Progress { after: row.to_vec(), ..*self.progress }));
             }
         }
         Ok((rows.len(), next))
     }
 
-    /// Returns their number. The key is locked until they are queued, so they come before those of its next write.
-    fn add_entries_of(&self, key: &Key, index: &Indexing) -> Result<usize, StoreError> {
+    /// Queues the entries of one key, and returns their number.
+    fn add_entries_of(&self, key: &Key, indexing: &Indexing) -> Result<usize, StoreError> {
         self.store.check_space(AllowedWrites::Everything)?;
+
+        // The key stays locked until its entries are queued, so that they come before the entries of its next write.
         let access = self.store.access(key, Epoch::ANY, IoMode::Blocking)?;
         let StoredState::Found { object, .. } = self.store.stored_state(&access, key, IoMode::Blocking)? else {
             return Ok(0);
         };
         reached("keys indexed by a build");
-        let entries = index.between(key, [None, Some(&object)], false);
+
+        let has_old_entries = false;
+        let entries = indexing.between(key, [None, Some(&object)], has_old_entries);
         let count = entries.len();
-        self.write(entries).map(|()| count)
+        self.write(entries)?;
+        Ok(count)
     }
 
     fn write(&self, entries: Batch) -> Result<(), StoreError> {
         if entries.is_empty() {
-            Ok(())
-        } else {
-            self.store.write_entries(entries, self.generation, Durability::Interval)
+            return Ok(());
         }
+        self.store.write_entries(entries, self.generation, Durability::Interval)
     }
 
-    /// Reads the keys of the next rows with a prefix. The phase ends with a page that is not full.
-    fn read(&self, keyspace: Keyspace, prefix: &[u8], count: usize) -> Result<(Vec<Bytes>, Progress), StoreError> {
+    /// Reads the row keys of the next `count` rows with a prefix. Also returns the progress after these rows.
+    fn read_row_keys(
+        &self,
+        keyspace: Keyspace,
+        prefix: &[u8],
+        count: usize,
+    ) -> Result<(Vec<Bytes>, Progress), StoreError> {
         let after = &self.progress.after;
         let from = if after.is_empty() { prefix.to_vec() } else { [after, &[0][..]].concat() };
-        // A token can begin with eight such bytes, but then a bucket follows.
-        let to = [prefix, &[u8::MAX; 9]].concat();
+        let to = [prefix, &ABOVE_ALL_ROWS].concat();
+
         let rows = self.store.engine.scan(keyspace, &from, Some(&to), count);
-        let keys = Vec::from_iter(
-            rows.map_err(|error| self.store.counters.damaged_or(error))?.into_iter().map(|(key, _)| key),
-        );
+        let rows = rows.map_err(|error| self.store.counters.damaged_or(error))?;
+        let keys = Vec::from_iter(rows.into_iter().map(|(key, _)| key));
+
+        // A page that is not full ends the phase.
         let next = match keys.get(count - 1) {
             Some(last) => Progress { after: last.to_vec(), ..*self.progress },
             None => self.progress.next_phase(),

@@ -1,4 +1,10 @@
-//! Adds to the page of a query the keys that have left its part of the index (X7).
+//! Adds to the page of an index query the keys that writes have moved out of that page, so that the query misses no key
+//! that still matches (X7).
+//!
+//! A key's *position* in an index is the encoded values of its indexed fields, followed by the key. A write can move a
+//! key from a page that the query has yet to read into one that it has already read. The store therefore logs the old
+//! entries of each such write as a [`Departure`] (`indexes/departures.rs`). Once the rows of a page are read, this file
+//! looks in that log for old positions that lie within the page.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -12,18 +18,20 @@ use crate::index::Search;
 use crate::store::indexes::Departure;
 use crate::store::{IndexId, Store, StoreCore, Stored};
 
-/// The keys that had a position within a page, and have been written since.
+/// The keys that had a position within a page, and have been written since they had it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Departed {
-    /// The first such position of each key, in the order of the listing. They come without rows, because a busy key has left
-    /// positions in many pages, and the coordinator needs its row only once.
+    /// The first such position of each key, in the order of the listing. They come without rows, because a frequently
+    /// written key has old positions in many pages, and the coordinator needs its row only once.
     pub positions: Vec<String>,
-    /// How long before the page the replica knows of all departures. At most the [requested time](Search::look_back).
+    /// How far back from the reading of the page the replica knows all departures. It is at most the
+    /// [requested time](Search::look_back).
     pub looked_back: Duration,
 }
 
 impl StoreCore {
-    /// Completes a page whose rows were read from `began` on, by the steady clock. The page may end earlier afterwards.
+    /// Sets [`ListPage::departed`], if the search asks for it. `began` is the time of the steady clock at which the
+    /// reading of the rows began. If there are too many departed keys, the page is cut short.
     pub(super) fn add_departed(
         &self,
         page: &mut ListPage,
@@ -33,18 +41,22 @@ impl StoreCore {
         bytes_max: usize,
     ) {
         let Some(look_back) = search.look_back else { return };
-        let since = if mutant("forgets where keys were") { Duration::MAX } else { began.saturating_sub(look_back) };
-        let (positions, complete_since) = self.positions_left(page, range, search, since);
+        let mut since = began.saturating_sub(look_back);
+        if mutant("forgets where keys were") {
+            since = Duration::MAX;
+        }
+        let (positions, complete_since) = self.departed_positions(page, range, search, since);
 
-        // Keys may have moved unnoticed even while the page was read.
+        // The log has lost departures even from the time in which the page was read, so the page does not count.
         if complete_since > began {
             page.untrusted = range.partitions.clone();
         }
 
-        let counted = range.partitions.iter().filter(|partition| !page.untrusted.contains(*partition));
-        let known_since = complete_since.max(self.indexes.departures.last_copy(counted));
-        let mut departed =
-            Departed { positions: Vec::new(), looked_back: look_back.min(began.saturating_sub(known_since)) };
+        // A row that was copied from another replica has left its earlier departures in that replica's log.
+        let trusted = range.partitions.iter().filter(|partition| !page.untrusted.contains(*partition));
+        let known_since = complete_since.max(self.indexes.departures.last_copy(trusted));
+        let looked_back = look_back.min(began.saturating_sub(known_since));
+        let mut departed = Departed { positions: Vec::new(), looked_back };
 
         let mut bytes = 0;
         for (examined, position) in (1..).zip(positions) {
@@ -63,9 +75,9 @@ impl StoreCore {
         page.departed = Some(departed);
     }
 
-    /// The first position within the page that each key has left since a time, in order. Also returns the time after which no
-    /// departure is missing.
-    fn positions_left(
+    /// For each key that has left the page since the time `since`, its first old position there, in the order of the
+    /// listing. Also returns the time after which the log has all departures.
+    fn departed_positions(
         &self,
         page: &ListPage,
         range: &ListRange,
@@ -73,7 +85,7 @@ impl StoreCore {
         since: Duration,
     ) -> (Vec<String>, Duration) {
         let order = range.selection.order;
-        let index = IndexId { bucket: range.bucket.clone(), fields: search.fields.clone() }.head();
+        let index = IndexId { bucket: range.bucket.clone(), fields: search.fields.clone() }.prefix();
 
         let mut first_by_key: HashMap<Box<str>, String> = HashMap::new();
         let complete_since = self.indexes.departures.visit(&index, since, |departure| {
@@ -84,7 +96,7 @@ impl StoreCore {
             }
         });
 
-        // A row that comes no later nominates the key already.
+        // A key needs no old position if the page already has its row at the same position or an earlier one.
         for row in &page.rows {
             let key = search.key_of(&row.key);
             if first_by_key.get(key).is_some_and(|first| order.compare(&row.key, first).is_le()) {
@@ -97,7 +109,7 @@ impl StoreCore {
         (positions, complete_since)
     }
 
-    /// False if the key has left the range of the query altogether, as the finished jobs of a queue have.
+    /// False if the key has left the range of the query altogether, like a finished job in a query for pending jobs.
     fn may_still_match(&self, range: &ListRange, search: &Search, position: &str) -> bool {
         let Ok(key) = Key::new(&range.bucket, search.key_of(position)) else { return false };
         let stored = self.read_uncached(&key);
@@ -112,7 +124,7 @@ impl StoreCore {
     }
 }
 
-/// The first position of a departure that the page covers.
+/// The first of a departure's old positions that lies within the page.
 fn first_within(page: &ListPage, range: &ListRange, search: &Search, departure: &Departure) -> Option<String> {
     let ListRange { bucket, selection, after, partitions, .. } = range;
     let order = selection.order;
@@ -122,11 +134,13 @@ fn first_within(page: &ListPage, range: &ListRange, search: &Search, departure: 
         return None;
     }
 
-    let is_after_start = |position: &String| after.as_ref().is_none_or(|it| order.compare(position, it).is_gt());
-    let is_before_end = |position: &String| page.through.as_ref().is_none_or(|it| order.compare(position, it).is_le());
+    let is_after_start = |position: &String| after.as_ref().is_none_or(|start| order.compare(position, start).is_gt());
+    let is_within_end =
+        |position: &String| page.through.as_ref().is_none_or(|last| order.compare(position, last).is_le());
+
     let positions = search.positions_in(&departure.versions, order).into_iter().map(|terms| terms + &departure.key);
-    let first =
-        positions.filter(is_after_start).filter(is_before_end).min_by(|one, other| order.compare(one, other))?;
+    let within_page = positions.filter(is_after_start).filter(is_within_end);
+    let first = within_page.min_by(|one, other| order.compare(one, other))?;
 
     partitions.covers(selection.token_of(bucket, &first)).then_some(first)
 }

@@ -1,5 +1,14 @@
-//! A walk through the index of names, in either order, that can leave a folder without reading the rest of it. A search walks
-//! through several ranges of an index at once.
+//! Walks through the sorted rows that tell a listing which objects to read, in ascending or descending order.
+//!
+//! These rows are in [`Keyspace::Names`], and their row keys are called *names*. A name consists of a prefix and a
+//! *position*:
+//!
+//! - For a plain listing, the prefix is the bucket, and the position is a key that has a value.
+//! - For a query, the name is an entry of a secondary index. The prefix identifies the index and ends with a *stem*,
+//!   the values of the fields that the query fixes. The position has the values of the other fields, and the key.
+//!
+//! A plain listing has one range of names. A query can have several, and the [`Walk`] merges them by position. A walk
+//! can also jump past a folder without reading the rest of it.
 
 use bytes::Bytes;
 
@@ -8,146 +17,190 @@ use crate::engine::{Damage, Engine, EngineError, Keyspace, Order};
 use crate::index::Neighbours;
 use crate::store::IndexId;
 
-/// The number of names in the first scan of the engine, and in the first one after a jump.
-const NAMES_AT_FIRST: usize = 4;
-/// Each further scan has this many times more, up to `NAMES_AT_ONCE`.
-const GROWTH: usize = 4;
-const NAMES_AT_ONCE: usize = 1_024;
-/// The maximum number of names examined in one range, including those of deleted keys and entries that are no positions. They take little time, since their
-/// objects are not read.
+/// The number of names in the first scan of the engine, and in the first scan after a jump. It is small, because the
+/// next jump may make the rest useless.
+const SCAN_NAMES_MIN: usize = 4;
+/// Each further scan reads this many times more names, up to [`SCAN_NAMES_MAX`].
+const SCAN_GROWTH: usize = 4;
+const SCAN_NAMES_MAX: usize = 1_024;
+/// The maximum number of names examined in one range, including removed names and index entries that are skipped. These
+/// take little time, since their objects are not read.
 const EXAMINED_MAX: usize = 256 << 10;
 
 /// The next thing that a walk meets.
 #[derive(PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum WalkStep {
     /// A key with a value, or a position in an index.
-    Key(String),
-    /// The walk has examined as many names as it may. It has covered all up to this key.
+    Position(String),
+    /// The walk has examined as many names as it may. It has covered everything up to this position.
     Stopped(String),
     End,
 }
 
-/// The names of all ranges of a listing, merged.
+/// The positions in all ranges of a listing, merged.
 pub(super) struct Walk<'a> {
     order: Order,
-    /// Each range, with its next step if that was read already.
-    parts: Vec<(Names<'a>, Option<Step>)>,
+    ranges: Vec<MergedRange<'a>>,
+}
+
+/// One input of the merge.
+struct MergedRange<'a> {
+    names: RangeScan<'a>,
+    /// The range's next step, if that has been read and not yet returned.
+    peeked: Option<WalkStep>,
 }
 
 impl<'a> Walk<'a> {
-    pub(super) fn new(engine: &'a dyn Engine, range: &ListRange) -> Self {
-        let (selection, mut parts) = (&range.selection, Vec::new());
-        let mut add = |head: &[u8], stem: &str, from: &[u8], to: &[u8]| {
-            let mut names = Names::new(engine, selection.order, (head, stem), from, to);
-            range.after.iter().for_each(|after| names.narrow(selection.order, &names.name(after)));
-            selection.end.iter().for_each(|end| names.narrow(selection.order.reversed(), &names.name(end)));
-            parts.push((names, None));
-        };
+    pub(super) fn new(engine: &'a dyn Engine, listing: &ListRange) -> Self {
+        let selection = &listing.selection;
+        let order = selection.order;
+        let mut walk = Self { order, ranges: Vec::new() };
+
         if let Some(search) = &selection.search {
-            let head = IndexId { bucket: range.bucket.clone(), fields: search.fields.clone() }.head();
-            let head = [head, IndexId::part_of(selection.group(&range.bucket))].concat();
+            let index = IndexId { bucket: listing.bucket.clone(), fields: search.fields.clone() };
+            let prefix = [index.prefix(), IndexId::group_prefix(selection.group(&listing.bucket))].concat();
             for stem in &search.stems {
-                search.ranges.iter().for_each(|(from, to)| add(&head, stem, from, to));
+                for (from, to) in &search.ranges {
+                    walk.add_range(RangeScan::new(engine, order, &prefix, stem, from, to), listing);
+                }
             }
         } else {
-            // UTF-8 never contains the byte 0xff, so this end is above every key with the prefix.
-            let prefix = selection.prefix.as_bytes();
-            add(&[range.bucket.as_bytes(), &[0]].concat(), "", prefix, &[prefix, &[0xff]].concat());
+            let prefix = [listing.bucket.as_bytes(), &[0]].concat();
+            let from = selection.prefix.as_bytes();
+            // UTF-8 never contains the byte 0xff, so this end is above every key with the listing's prefix.
+            let to = [from, &[0xff]].concat();
+            walk.add_range(RangeScan::new(engine, order, &prefix, "", from, &to), listing);
         }
-        Self { order: selection.order, parts }
+        walk
     }
 
-    /// Returns true if names in the ranges may be lost.
-    pub(super) fn may_lack_some(&self) -> bool {
-        self.parts.iter().any(|(names, _)| names.may_lack_some())
+    /// Adds a range, without the positions that precede this page or follow the end of the listing.
+    fn add_range(&mut self, mut names: RangeScan<'a>, listing: &ListRange) {
+        if let Some(after) = &listing.after {
+            names.keep_after(&names.name_of(after), self.order);
+        }
+        if let Some(end) = &listing.selection.end {
+            names.keep_after(&names.name_of(end), self.order.reversed());
+        }
+        self.ranges.push(MergedRange { names, peeked: None });
     }
 
-    pub(super) fn next(&mut self) -> Result<Step, EngineError> {
-        for (names, next) in self.parts.iter_mut().filter(|(_, next)| next.is_none()) {
-            *next = Some(names.next()?);
+    /// Whether the engine has damage in one of the ranges, so that names may be missing.
+    pub(super) fn is_damaged(&self) -> bool {
+        self.ranges.iter().any(|range| range.names.is_damaged())
+    }
+
+    pub(super) fn next(&mut self) -> Result<WalkStep, EngineError> {
+        for range in &mut self.ranges {
+            if range.peeked.is_none() {
+                range.peeked = Some(range.names.next()?);
+            }
         }
-        let waiting = self.parts.iter().enumerate().filter_map(|(place, (_, next))| match next.as_ref()? {
-            Step::Key(key) => Some((key, false, place)),
-            Step::Stopped(key) => Some((key, true, place)),
-            Step::End => None,
-        });
-        let first = waiting.min_by(|one, other| self.order.compare(one.0, other.0).then(one.1.cmp(&other.1)));
-        let Some(step) = first.map(|(.., place)| place).and_then(|place| self.parts[place].1.take()) else {
-            return Ok(Step::End);
-        };
-        // An array can put a key at the same position under two stems.
-        self.parts.iter_mut().for_each(|(_, next)| drop(next.take_if(|next| *next == step)));
+
+        let Some(step) = self.take_first() else { return Ok(WalkStep::End) };
+
+        // An array can put a key at the same position under two stems. The walk returns it only once.
+        for range in &mut self.ranges {
+            if range.peeked.as_ref() == Some(&step) {
+                range.peeked = None;
+            }
+        }
         Ok(step)
     }
 
-    /// Tells the walk that at least this many names will be taken, so that it need not begin with a small scan.
-    pub(super) fn expect(&mut self, count: usize) {
-        let share = count / self.parts.len().max(1);
-        for (names, _) in &mut self.parts {
-            names.at_once = share.clamp(NAMES_AT_FIRST, NAMES_AT_ONCE);
+    /// Takes the peeked step that comes first. `None` if all ranges have ended.
+    fn take_first(&mut self) -> Option<WalkStep> {
+        let candidates = self.ranges.iter().enumerate().filter_map(|(index, range)| match range.peeked.as_ref()? {
+            WalkStep::Position(position) => Some((index, position, false)),
+            WalkStep::Stopped(position) => Some((index, position, true)),
+            WalkStep::End => None,
+        });
+
+        // A stop covers its own position, so another range's name at that position must come before the stop.
+        let (first, ..) = candidates.min_by(|(_, one, one_is_stop), (_, other, other_is_stop)| {
+            self.order.compare(*one, *other).then(one_is_stop.cmp(other_is_stop))
+        })?;
+        self.ranges[first].peeked.take()
+    }
+
+    /// Tells the walk that at least this many positions will be taken, so that it need not begin with a small scan.
+    pub(super) fn expect_at_least(&mut self, count: usize) {
+        let per_range = count / self.ranges.len().max(1);
+        for range in &mut self.ranges {
+            range.names.scan_size = per_range.clamp(SCAN_NAMES_MIN, SCAN_NAMES_MAX);
         }
     }
 
-    /// The next keys in order, as far as they have been scanned already.
+    /// The next positions in order, as far as they have been scanned already.
     pub(super) fn upcoming(&self) -> Vec<&str> {
-        let mut keys = Vec::new();
-        for (names, next) in &self.parts {
-            if let Some(Step::Key(key)) = next {
-                keys.push(key.as_str());
+        let mut positions = Vec::new();
+        for MergedRange { names, peeked } in &self.ranges {
+            if let Some(WalkStep::Position(position)) = peeked {
+                positions.push(position.as_str());
             }
-            keys.extend(names.scanned.iter().rev().filter_map(|name| names.key_of(name)));
+            positions.extend(names.scanned.iter().rev().filter_map(|name| names.position_in(name)));
         }
 
-        keys.sort_by(|one, other| self.order.compare(one, other));
-        keys
+        positions.sort_by(|one, other| self.order.compare(one, other));
+        positions
     }
 
-    /// Goes on after this key. Only a listing with one range has folders, so no step is waiting.
-    pub(super) fn jump(&mut self, after: &str) {
-        self.parts.iter_mut().for_each(|(names, _)| names.jump(after));
+    /// Continues after this key. No peeked step needs to be dropped, because only a listing with a single range has
+    /// folders, and that range's step has just been returned.
+    pub(super) fn jump_past(&mut self, key: &str) {
+        for range in &mut self.ranges {
+            range.names.jump_past(key);
+        }
     }
 }
 
-/// The names of one range.
-struct Names<'a> {
+/// Reads the names of one range from the engine, in batches of growing size.
+struct RangeScan<'a> {
     engine: &'a dyn Engine,
     order: Order,
-    /// What precedes the key in each name.
-    head: Vec<u8>,
-    /// The place in it at which the terms of an entry begin.
-    terms_at: usize,
-    /// The whole range, on all pages.
-    range: [Vec<u8>; 2],
-    /// The names that no scan has reached yet. `to` is exclusive.
+    /// What precedes the position in each name, including the stem.
+    prefix: Vec<u8>,
+    /// The offset in an index entry at which the field values begin, and so the offset of the stem.
+    terms_offset: usize,
+    /// The start and the exclusive end of the whole range, over all pages.
+    whole_range: [Vec<u8>; 2],
+    /// The start of the names that no scan has reached yet.
     from: Vec<u8>,
+    /// The exclusive end of the names that no scan has reached yet.
     to: Vec<u8>,
-    /// Names that were scanned and not returned yet, the next one last.
+    /// Names that were scanned and not returned yet. The next one is the last element.
     scanned: Vec<Bytes>,
+    /// The name at which the last scan reached [`EXAMINED_MAX`].
     stopped_at: Option<Bytes>,
-    at_once: usize,
+    /// The number of names that the next scan asks for.
+    scan_size: usize,
     examined: usize,
 }
 
-impl<'a> Names<'a> {
-    fn new(engine: &'a dyn Engine, order: Order, (head, stem): (&[u8], &str), from: &[u8], to: &[u8]) -> Self {
-        let (terms_at, head) = (head.len(), [head, stem.as_bytes()].concat());
-        let [from, to] = [from, to].map(|end| [&head, end].concat());
+impl<'a> RangeScan<'a> {
+    /// `from` and `to` are positions, and `to` is exclusive. `stem` is empty for a plain listing.
+    fn new(engine: &'a dyn Engine, order: Order, prefix: &[u8], stem: &str, from: &[u8], to: &[u8]) -> Self {
+        let terms_offset = prefix.len();
+        let prefix = [prefix, stem.as_bytes()].concat();
+        let from = [&prefix, from].concat();
+        let to = [&prefix, to].concat();
+
         Self {
             engine,
             order,
-            head,
-            terms_at,
-            range: [from.clone(), to.clone()],
+            prefix,
+            terms_offset,
+            whole_range: [from.clone(), to.clone()],
             from,
             to,
             scanned: Vec::new(),
             stopped_at: None,
-            at_once: NAMES_AT_FIRST,
+            scan_size: SCAN_NAMES_MIN,
             examined: 0,
         }
     }
 
-    fn may_lack_some(&self) -> bool {
+    fn is_damaged(&self) -> bool {
         let overlaps = |damage: &Damage| {
             damage.keyspace == Keyspace::Names
                 && *damage.first < *self.to
@@ -156,59 +209,82 @@ impl<'a> Names<'a> {
         self.engine.damage().iter().any(overlaps)
     }
 
-    fn next(&mut self) -> Result<Step, EngineError> {
+    fn next(&mut self) -> Result<WalkStep, EngineError> {
         loop {
             while let Some(name) = self.scanned.pop() {
-                if let Some(key) = self.key_of(&name) {
-                    return Ok(Step::Key(key.to_owned()));
+                if let Some(position) = self.position_in(&name) {
+                    return Ok(WalkStep::Position(position.to_owned()));
                 }
             }
+
             if let Some(name) = self.stopped_at.take()
-                && let Some(key) = self.key_of(&name)
+                && let Some(position) = self.position_in(&name)
             {
-                return Ok(Step::Stopped(key.to_owned()));
+                return Ok(WalkStep::Stopped(position.to_owned()));
             }
+
             if self.from >= self.to {
-                return Ok(Step::End);
+                return Ok(WalkStep::End);
             }
             self.scan()?;
         }
     }
 
-    fn jump(&mut self, after: &str) {
-        let (order, after) = (self.order, self.name(after));
-        let is_passed = |name: &mut Bytes| order.compare(&name[..], &after).is_le();
+    fn jump_past(&mut self, key: &str) {
+        let order = self.order;
+        let target = self.name_of(key);
+
+        let is_passed = |name: &mut Bytes| order.compare(&name[..], &target).is_le();
         while self.scanned.pop_if(is_passed).is_some() {}
         self.stopped_at.take_if(is_passed);
+
         if self.scanned.is_empty() {
-            self.at_once = NAMES_AT_FIRST;
+            self.scan_size = SCAN_NAMES_MIN;
         }
-        self.narrow(order, &after);
+        self.keep_after(&target, order);
     }
 
+    /// Reads the next batch of names into `scanned`.
     fn scan(&mut self) -> Result<(), EngineError> {
-        let (order, examined_max) = (self.order, EXAMINED_MAX.saturating_sub(self.examined));
-        let part = self.engine.scan_part(Keyspace::Names, &self.from, &self.to, order, self.at_once, examined_max)?;
-        match part.stopped_at.as_ref().or(part.rows.last().map(|(last, _)| last)) {
-            Some(last) => self.narrow(order, last),
+        let order = self.order;
+        let examined_max = EXAMINED_MAX.saturating_sub(self.examined);
+        let batch =
+            self.engine.scan_part(Keyspace::Names, &self.from, &self.to, order, self.scan_size, examined_max)?;
+        self.examined += batch.examined;
+
+        let last_name = batch.rows.last().map(|(name, _)| name);
+        match batch.stopped_at.as_ref().or(last_name) {
+            Some(reached) => self.keep_after(reached, order),
+            // The range is exhausted. An empty `to` is not above any `from`.
             None => self.to.clear(),
         }
-        self.examined += part.examined;
-        let last = part.rows.last().filter(|(name, value)| self.examined >= EXAMINED_MAX && self.is_later(name, value));
-        self.stopped_at = part.stopped_at.or_else(|| last.map(|(name, _)| name.clone()));
-        let firsts = part.rows.into_iter().rev().filter(|(name, value)| !self.is_later(name, value));
-        self.scanned = firsts.map(|(name, _)| name).collect();
-        self.at_once = NAMES_AT_ONCE.min(GROWTH * self.at_once);
+
+        // The engine reports a stop only if the limit has ended its scan. If the limit is reached exactly with an entry
+        // that is skipped below, the walk stops at that entry.
+        self.stopped_at = batch.stopped_at;
+        if self.stopped_at.is_none()
+            && self.examined >= EXAMINED_MAX
+            && let Some((name, value)) = batch.rows.last()
+            && self.follows_earlier_entry(name, value)
+        {
+            self.stopped_at = Some(name.clone());
+        }
+
+        let kept = batch.rows.into_iter().rev().filter(|(name, value)| !self.follows_earlier_entry(name, value));
+        self.scanned = kept.map(|(name, _)| name).collect();
+        self.scan_size = SCAN_NAMES_MAX.min(SCAN_GROWTH * self.scan_size);
         Ok(())
     }
 
-    /// Whether this is an entry of an index whose key has had its position in the range already (X6).
-    fn is_later(&self, name: &[u8], value: &[u8]) -> bool {
-        Neighbours::decode(value).precede((name, self.terms_at), self.range.each_ref().map(Vec::as_slice), self.order)
+    /// Whether this is an index entry whose key has an earlier entry in the range. The walk skips such entries, so that
+    /// a query reads a row about once, however many entries an array gives it (X6).
+    fn follows_earlier_entry(&self, name: &[u8], value: &[u8]) -> bool {
+        let whole_range = self.whole_range.each_ref().map(Vec::as_slice);
+        Neighbours::decode(value).precede((name, self.terms_offset), whole_range, self.order)
     }
 
-    /// Keeps only the names that follow this one in an order.
-    fn narrow(&mut self, order: Order, name: &[u8]) {
+    /// Narrows the unscanned names to those that follow `name` in the given order.
+    fn keep_after(&mut self, name: &[u8], order: Order) {
         match order {
             Order::Ascending if *name >= *self.from => self.from = [name, &[0]].concat(),
             Order::Descending if *name < *self.to => self.to = name.to_vec(),
@@ -216,11 +292,11 @@ impl<'a> Names<'a> {
         }
     }
 
-    fn key_of<'n>(&self, name: &'n [u8]) -> Option<&'n str> {
-        std::str::from_utf8(name.get(self.head.len()..)?).ok()
+    fn position_in<'n>(&self, name: &'n [u8]) -> Option<&'n str> {
+        std::str::from_utf8(name.get(self.prefix.len()..)?).ok()
     }
 
-    fn name(&self, key: &str) -> Vec<u8> {
-        [&self.head, key.as_bytes()].concat()
+    fn name_of(&self, position: &str) -> Vec<u8> {
+        [&self.prefix, position.as_bytes()].concat()
     }
 }

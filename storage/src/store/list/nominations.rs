@@ -1,8 +1,14 @@
-//! Which entries of an index nominate their keys, within one page.
+//! Decides which index entries put their key into the page of a query, and avoids reading a row once for each entry.
 //!
-//! Of the many entries that an array gives a key, only the first in the range counts. The walk leaves out nearly all others by their
-//! [neighbours](crate::index::Neighbours), but entries from before cluster version 9 name none. So a page also remembers the
-//! positions of such keys. A key that is written meanwhile and is left out here is among the [departed](super::Departed) ones.
+//! An entry *nominates* its key if it is the *position* of one of the key's stored versions, which means that version's
+//! first entry in the query's range. A position consists of the encoded field values (the *terms*) and the key.
+//!
+//! An array gives a key many entries. The walk through the index skips nearly all of the later ones, because each entry
+//! says where its [neighbours](crate::index::Neighbours) are. But entries from before cluster version 9 do not. So
+//! after reading a row with several entries, a page remembers its positions, and skips its other entries.
+//!
+//! If such a key is written meanwhile, its new position may be skipped too. The key is then among the page's
+//! [departed](super::Departed) ones.
 
 use std::collections::HashMap;
 
@@ -10,36 +16,39 @@ use crate::engine::Order;
 use crate::index::Search;
 use crate::versions::Object;
 
-/// A page ends once the rows that it has read have this many entries.
+/// A page ends once the rows that it has read have this many entries in total.
 const ENTRIES_MAX: usize = 512 << 10;
 
-/// The positions of the keys with several entries that a page has met.
+/// What one page has learnt from the rows that it has read.
 #[derive(Default)]
 pub(super) struct Nominations {
-    by_key: HashMap<String, Vec<String>>,
+    /// For each key with several entries, the terms of its positions.
+    terms_by_key: HashMap<String, Vec<String>>,
+    /// The number of entries of all rows that were read.
     entries: usize,
 }
 
 impl Nominations {
-    /// Whether the key at this position is known to have only other ones.
-    pub(super) fn rule_out(&self, search: &Search, position: &str) -> bool {
-        let known = self.by_key.get(search.key_of(position));
-        known.is_some_and(|all| !all.iter().any(|terms| terms == search.terms_in(position)))
+    /// Whether the key's row was read before, and showed that this entry does not nominate it.
+    pub(super) fn rules_out(&self, search: &Search, position: &str) -> bool {
+        let Some(all_terms) = self.terms_by_key.get(search.key_of(position)) else { return false };
+        !all_terms.iter().any(|terms| terms == search.terms_in(position))
     }
 
-    /// Whether a version of the row has this position.
+    /// Whether a version of the object has this position. Remembers the object's positions if it has further entries.
     pub(super) fn confirm(&mut self, search: &Search, object: &Object, position: &str, order: Order) -> bool {
-        let (all, entries) = search.positions_of(object, order);
-        let is_nominated = all.iter().any(|terms| terms == search.terms_in(position));
+        let (all_terms, entries) = search.positions_of(object, order);
+        let is_nominated = all_terms.iter().any(|terms| terms == search.terms_in(position));
+
         self.entries += entries;
         if entries > 1 {
-            self.by_key.insert(search.key_of(position).into(), all);
+            self.terms_by_key.insert(search.key_of(position).into(), all_terms);
         }
         is_nominated
     }
 
     /// Whether the page has done as much work as it may.
-    pub(super) fn is_spent(&self) -> bool {
+    pub(super) fn has_reached_limit(&self) -> bool {
         self.entries >= ENTRIES_MAX
     }
 }

@@ -1,4 +1,10 @@
-//! Reads the rows of a page, and turns each into its entry.
+//! Reads the object at each position of a listing, and turns it into a row of the page.
+//!
+//! A *position* is a key, or in an index query the encoded values of the indexed fields followed by the key.
+//!
+//! A plain listing needs no values. For a large value, the engine keeps a [`Head`] (the object without its values) next
+//! to the key, and the reader uses that instead of reading the value. It reads whole rows only for a query, and for a
+//! page that is sent with its values.
 
 use std::collections::HashMap;
 
@@ -15,10 +21,17 @@ use crate::versions::Object;
 
 /// The approximate size of one version in a summary.
 const SUMMARY_BYTES: usize = 80;
-/// The maximum size of an envelope in a page. Every replica sends it, so for a larger one a read of the key is cheaper.
+/// The maximum size of an envelope in a page. Every replica sends the envelope, so a larger value is cheaper to fetch
+/// with a separate read of the key.
 const ENVELOPE_BYTES_MAX: usize = 16 << 10;
-/// The number of rows that are prefetched together. A page can end early, and then more would have been read in vain.
+/// The number of rows that are prefetched together. It is limited because a page can end early, which wastes the rest.
 const PREFETCHED_ROWS: usize = 128;
+
+/// A row of a page, and its approximate size in that page.
+pub(super) struct SizedRow {
+    pub(super) row: Listed,
+    pub(super) bytes: usize,
+}
 
 /// Reads the rows of one page. When a row is not in memory, it prefetches the following ones too.
 pub(super) struct RowReader<'a> {
@@ -28,7 +41,7 @@ pub(super) struct RowReader<'a> {
     part: RowPart,
     /// How many of the next rows have been prefetched.
     prefetched: usize,
-    /// The digests of the envelopes that belong into the page, but were not read.
+    /// The digests of the envelopes that belong in the page but were not read, by position.
     unread: HashMap<String, u64>,
 }
 
@@ -49,30 +62,34 @@ impl<'a> RowReader<'a> {
         Self { store, range, part, prefetched: 0, unread: HashMap::new() }
     }
 
-    /// The digest of a key's envelope, if the page lacks that only because it was not read.
+    /// The digest of a key's envelope, if the page lacks the envelope only because it was not read.
     pub(super) fn digest_of_unread(&self, key: &str) -> Option<u64> {
         self.unread.get(key).copied()
     }
 
-    /// The entry for a position, and about its size in a page. `None` if its partition was not requested or the object does not
-    /// exist. With `nominations`, also for an entry of an index that nominates no version.
+    /// Reads the row for a position. Returns `None` if its partition was not requested, or the object does not exist.
+    /// With `nominations`, it also returns `None` for an index entry that is not the position of a stored version.
     ///
-    /// `upcoming` returns at most so many of the positions that will be read next.
+    /// `upcoming(n)` returns up to `n` positions that will be read next, for prefetching.
     pub(super) fn read<'p>(
         &mut self,
         position: &str,
         nominations: Option<&mut Nominations>,
         upcoming: impl FnOnce(usize) -> Vec<&'p str>,
-    ) -> Option<(Listed, usize)> {
-        let known = self.range.selection.search.as_ref().zip(nominations.as_ref());
-        let is_ruled_out = known.is_some_and(|(search, known)| known.rule_out(search, position));
-        if is_ruled_out || !self.range.covers(position) {
+    ) -> Option<SizedRow> {
+        if let Some(search) = &self.range.selection.search
+            && let Some(nominations) = &nominations
+            && nominations.rules_out(search, position)
+        {
+            return None;
+        }
+        if !self.range.covers(position) {
             return None;
         }
 
         let key = self.key_at(position)?;
         match self.fetch(&key, upcoming) {
-            Found::InSummary(head) => Some(self.entry_of_head(position, head)),
+            Found::InSummary(head) => Some(self.row_of_head(position, head)),
             Found::Row(stored) => self.range.row_at(position, stored, nominations),
         }
     }
@@ -81,12 +98,14 @@ impl<'a> RowReader<'a> {
         Key::new(&self.range.bucket, self.range.selection.key_of(position)).ok()
     }
 
+    /// Returns the key's row or its head, and waits for the disk if it must.
     fn fetch<'p>(&mut self, key: &Key, upcoming: impl FnOnce(usize) -> Vec<&'p str>) -> Found<Head> {
         if self.prefetched == 0 {
             if let Some(found) = self.look_up(key, IoMode::NonBlocking) {
                 return found;
             }
 
+            // The row is not in memory, so the following ones probably are not either.
             let mut keys = vec![key.clone()];
             keys.extend(upcoming(PREFETCHED_ROWS - 1).into_iter().filter_map(|position| self.key_at(position)));
             prefetch(&*self.store.engine, keys.iter().map(Key::row), self.part);
@@ -97,7 +116,8 @@ impl<'a> RowReader<'a> {
         self.look_up(key, IoMode::Blocking).unwrap_or(Found::Row(Stored::Unknown(None)))
     }
 
-    /// Returns the row or its head. It bypasses the cache of recent values, so that frequently read ones stay there.
+    /// Returns the row or its head, or `None` if that needs the disk and `mode` forbids waiting. It bypasses the cache
+    /// of recent values, so that a listing does not push frequently read values out of it.
     fn look_up(&self, key: &Key, mode: IoMode) -> Option<Found<Head>> {
         let store = self.store;
         let found = match self.part {
@@ -111,15 +131,16 @@ impl<'a> RowReader<'a> {
         }
     }
 
-    fn entry_of_head(&mut self, position: &str, head: Head) -> (Listed, usize) {
-        // The page must end at the same key as one that has the envelope.
+    fn row_of_head(&mut self, position: &str, head: Head) -> SizedRow {
+        // The unread envelope counts towards the size. Otherwise this page would end at a different key from the page
+        // that another replica sends, and their digests would differ.
         let mut envelope_bytes = 0;
         if self.range.includes_envelope_of(head.bytes) {
             self.unread.insert(position.to_owned(), head.digest);
             envelope_bytes = head.bytes;
         }
 
-        entry(position, Some(head.object), None, envelope_bytes)
+        SizedRow::new(position, Some(head.object), None, envelope_bytes)
     }
 }
 
@@ -128,43 +149,49 @@ impl ListRange {
         self.selection.with_values && bytes <= ENVELOPE_BYTES_MAX
     }
 
-    /// What a page has of a stored row, and about its size there.
+    /// Turns a stored row into a row of the page. It returns `None` in the same cases as [`RowReader::read`].
     pub(super) fn row_at(
         &self,
         position: &str,
         stored: Stored,
         nominations: Option<&mut Nominations>,
-    ) -> Option<(Listed, usize)> {
+    ) -> Option<SizedRow> {
         let selection = &self.selection;
-        let found = match stored {
+        let (object, envelope) = match stored {
             Stored::Missing => return None,
-            Stored::Found(envelope) => Object::decode(&envelope).ok().zip(Some(envelope)),
-            Stored::Unknown(_) => None,
+            Stored::Found(envelope) if let Ok(object) = Object::decode(&envelope) => (object, envelope),
+            // A row without a summary tells the coordinator that this replica cannot vouch for the key.
+            Stored::Found(_) | Stored::Unknown(_) => return Some(SizedRow::new(position, None, None, 0)),
         };
-        let Some((object, stored)) = found else { return Some(entry(position, None, None, 0)) };
 
         let (summary, field_bytes) = match &selection.search {
             None => (object.summary(), 0),
             Some(search) => {
-                if nominations.is_some_and(|known| !known.confirm(search, &object, position, selection.order)) {
+                if let Some(nominations) = nominations
+                    && !nominations.confirm(search, &object, position, selection.order)
+                {
                     return None;
                 }
 
+                // A document stays whole. Any other object is reduced to the positions of its versions.
                 let reduced = search.reduce(object, selection.order);
-                let field_bytes = if reduced.is_document() { stored.len() } else { reduced.values_bytes() };
+                let field_bytes = if reduced.is_document() { envelope.len() } else { reduced.values_bytes() };
                 (reduced, field_bytes)
             }
         };
 
-        let envelope = Some(stored).filter(|it| self.includes_envelope_of(it.len()));
-        Some(entry(position, Some(summary), envelope, field_bytes))
+        let envelope = self.includes_envelope_of(envelope.len()).then_some(envelope);
+        Some(SizedRow::new(position, Some(summary), envelope, field_bytes))
     }
 }
 
-/// Returns the entry, and about its size in a page. `further_bytes` count besides its versions and its envelope.
-fn entry(position: &str, summary: Option<Object>, envelope: Option<Bytes>, further_bytes: usize) -> (Listed, usize) {
-    let versions = summary.as_ref().map_or(1, |summary| summary.siblings.len());
-    let size = position.len() + SUMMARY_BYTES * versions + further_bytes + envelope.as_ref().map_or(0, Bytes::len);
+impl SizedRow {
+    /// `extra_bytes` are added to the size of the position, the versions and the envelope.
+    fn new(position: &str, summary: Option<Object>, envelope: Option<Bytes>, extra_bytes: usize) -> Self {
+        let versions = summary.as_ref().map_or(1, |summary| summary.siblings.len());
+        let envelope_bytes = envelope.as_ref().map_or(0, Bytes::len);
+        let bytes = position.len() + SUMMARY_BYTES * versions + extra_bytes + envelope_bytes;
 
-    (Listed { key: position.to_owned(), summary, envelope }, size)
+        Self { row: Listed { key: position.to_owned(), summary, envelope }, bytes }
+    }
 }

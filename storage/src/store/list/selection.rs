@@ -1,4 +1,9 @@
-//! Which keys of a bucket a listing has, in which order, and which of them form folders.
+//! Describes which keys of a bucket a listing has, in which order, and which of them form folders. The coordinator and
+//! the replicas both use it.
+//!
+//! A *folder* consists of the keys that are equal up to the first delimiter after the prefix, like a common prefix in
+//! S3. A *position* is what a listing is sorted by. In a plain listing that is the key. In a search of a secondary
+//! index, it is the encoded values of the indexed fields, followed by the key.
 
 use rondo_ring::{KeyGroup, Token};
 
@@ -17,10 +22,10 @@ pub struct Selection {
     pub order: Order,
     /// The listing ends before it reaches this key.
     pub end: Option<String>,
-    /// The listing goes through an index instead of the names. All that it says of keys then holds for positions in that
-    /// index. Needs cluster version 8, and has no delimiter or end.
+    /// If this is set, the listing goes through a secondary index, and has positions in that index in place of keys. It
+    /// then has no delimiter or end. Needs cluster version 8.
     pub search: Option<Box<Search>>,
-    /// Small rows come with their [envelopes](super::Listed::envelope). Needs cluster version 9.
+    /// Whether small rows come with their [envelopes](super::Listed::envelope). Needs cluster version 9.
     pub with_values: bool,
 }
 
@@ -30,24 +35,31 @@ impl Selection {
         Self { prefix: prefix.to_owned(), ..Self::default() }
     }
 
-    /// Whether only the prefix selects. Nodes below cluster version 7 know nothing else.
+    /// Whether only the prefix is set. Nodes below cluster version 7 support no other selection.
     pub fn is_plain(&self) -> bool {
-        let is_range = self.delimiter.is_empty() && self.order == Order::Ascending && self.end.is_none();
-        is_range && self.search.is_none() && !self.with_values
+        let has_all_keys_in_order = self.delimiter.is_empty() && self.order == Order::Ascending && self.end.is_none();
+        has_all_keys_in_order && self.search.is_none() && !self.with_values
     }
 
     /// The group that has all keys of the listing, if there is one.
     pub fn group<'a>(&'a self, bucket: &'a str) -> Option<KeyGroup<'a>> {
         match &self.search {
-            Some(search) => KeyGroup::of_key(bucket, &self.prefix).filter(|_| search.fields.is_grouped()),
+            Some(search) if search.fields.is_grouped() => KeyGroup::of_key(bucket, &self.prefix),
+            Some(_) => None,
             None => KeyGroup::of_prefix(bucket, &self.prefix),
         }
     }
 
-    /// The same for the keys after this one. A range between two keys of a group has no others.
+    /// Like [`group`](Self::group), for the part of the listing that follows the key `after`.
     pub fn group_after<'a>(&'a self, bucket: &'a str, after: Option<&'a str>) -> Option<KeyGroup<'a>> {
-        let [first, last] = [after, self.end.as_deref()].map(|key| KeyGroup::of_prefix(bucket, key?));
-        self.group(bucket).or(first.filter(|_| first == last))
+        if let Some(group) = self.group(bucket) {
+            return Some(group);
+        }
+
+        // All keys between two keys of a group belong to that group.
+        let first = KeyGroup::of_prefix(bucket, after?)?;
+        let last = KeyGroup::of_prefix(bucket, self.end.as_deref()?)?;
+        (first == last).then_some(first)
     }
 
     /// Whether the key at a position has the prefix.
@@ -55,7 +67,8 @@ impl Selection {
         self.key_of(position).starts_with(&self.prefix)
     }
 
-    /// The keys of the same group that the index of this search has skipped.
+    /// Selects the keys that this search's index has left out because they exceed a limit. For a grouped index, it
+    /// selects only those of the same group.
     pub fn skipped_by(&self, search: &Search) -> Self {
         Self { search: Some(Search::skipped(search.fields.clone()).into()), ..Self::with_prefix(&self.prefix) }
     }
@@ -75,20 +88,30 @@ impl Selection {
         self.end.as_deref().is_some_and(|end| self.order.compare(key, end).is_ge())
     }
 
-    /// The folder of a key: its beginning, through the first delimiter after the prefix.
+    /// The folder of a key: its beginning, up to and including the first delimiter after the prefix.
     pub fn folder_of<'a>(&self, key: &'a str) -> Option<&'a str> {
-        let rest = key.strip_prefix(&self.prefix).filter(|_| !self.delimiter.is_empty())?;
-        Some(&key[..self.prefix.len() + rest.find(&self.delimiter)? + self.delimiter.len()])
+        if self.delimiter.is_empty() {
+            return None;
+        }
+
+        let after_prefix = key.strip_prefix(&self.prefix)?;
+        let delimiter_at = self.prefix.len() + after_prefix.find(&self.delimiter)?;
+        Some(&key[..delimiter_at + self.delimiter.len()])
     }
 
-    /// The last key that a folder can have in the listing. So "after this folder" is a key like any other position.
+    /// The last key that a folder can possibly have, in the order of the listing. A listing that continues after this
+    /// key skips the folder, so it needs no special kind of position for that.
     pub fn last_in(&self, folder: &str) -> String {
         if self.order == Order::Descending {
             return folder.to_owned();
         }
-        // Keys have a maximum length, so there is a highest one. It ends with the highest character that still fits.
+
+        // Keys have a maximum length, so there is a highest one. It is filled with the highest character, which takes
+        // four bytes in UTF-8, and ends with the highest character that fits into the remaining bytes.
         let room = Key::KEY_BYTES_MAX.saturating_sub(folder.len());
-        [folder, &"\u{10ffff}".repeat(room / 4), ["", "\u{7f}", "\u{7ff}", "\u{ffff}"][room % 4]].concat()
+        let filling = "\u{10ffff}".repeat(room / 4);
+        let highest_by_length = ["", "\u{7f}", "\u{7ff}", "\u{ffff}"];
+        [folder, &filling, highest_by_length[room % 4]].concat()
     }
 }
 
