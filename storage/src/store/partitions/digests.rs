@@ -1,7 +1,12 @@
-//! Saved Merkle trees, which spare the next start a scan of all rows. Bytes: `docs/internals/formats.md`.
+//! Encodes the Merkle trees for a file, which spares the next start a scan of all rows. docs/internals/formats.md has
+//! the byte tables.
 //!
-//! A clean shutdown saves one record. It names the high-water mark that it belongs to, and is valid only while that mark says that
-//! nothing was written since. [`flushed_trees`](super::flushed_trees) saves a record with each flush, for a start after a crash.
+//! A *record* has a header, the tree of each partition, and a checksum. Two numbers in the header, its *label*, say
+//! which state of the disk it describes. Records are used in two ways:
+//!
+//! - A clean shutdown [`save`]s one record. Its label is the directory's [`HighWaterMark`], so [`load`] accepts it only
+//!   while that mark shows that nothing has been written since.
+//! - [`flushed_trees`](super::flushed_trees) saves a record with each flush, for a start after a crash.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -15,138 +20,182 @@ use crate::store::directory::high_water_mark::HighWaterMark;
 use crate::store::directory::{disk_space, files};
 use crate::versions::ActorId;
 
-/// Format 3 has the counters of deleted registers. Earlier releases must not take them for those of a storage instance.
+/// Format 3 also has the counters of deleted registers. The number keeps earlier releases from loading them, and taking
+/// them for the counters of a storage instance.
 const MAGIC: &[u8; 8] = b"RONDODG3";
+/// The magic, the two numbers of the label, the number of partitions, and the number of leaves per tree.
 const HEADER_BYTES: usize = 8 + 8 + 8 + 4 + 4;
-/// How the leaves of a partition are saved: not at all, as zeros, all in order, and some with their numbers.
-const NO_TREE: u8 = 0;
-const ZEROS: u8 = 1;
-const ALL_LEAVES: u8 = 2;
-const CHANGED_LEAVES: u8 = 3;
-const LEAVES_BESIDE_ZEROS: u8 = 4;
-/// A record may take this part of the free space.
-const FREE_SPACE_SHARE: u64 = 4;
 
-/// What a record has of the trees.
+// The first byte of each partition in a record, which says in what form its leaves follow.
+/// The tree was not ready, and nothing follows.
+const NO_TREE: u8 = 0;
+/// All leaves are zero, so none follow.
+const ZEROS: u8 = 1;
+/// All leaves follow, in order.
+const ALL_LEAVES: u8 = 2;
+/// Some leaves follow, with their numbers. The others are as in the previous record.
+const CHANGED_LEAVES: u8 = 3;
+/// Some leaves follow, with their numbers. The others are zero.
+const NONZERO_LEAVES: u8 = 4;
+
+/// Records may take at most the free space divided by this.
+const FREE_SPACE_DIVISOR: u64 = 4;
+
+/// Which leaves a record contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Extent {
-    /// Every leaf. Release 0.2 reads only this.
-    Dense,
+pub(super) enum SavedLeaves {
+    /// Every leaf. Release 0.2 can read only such records.
+    All,
     /// The leaves that are not zero.
-    Sparse,
+    Nonzero,
     /// The leaves that have changed since the last record.
-    Changes,
+    Changed,
 }
 
 /// Saves the trees at a clean shutdown.
 pub(in crate::store) fn save(path: &Path, trees: &Trees, mark: HighWaterMark) -> Result<(), DirectoryError> {
-    let (record, _) = encode(trees, [mark.published, mark.counter], Extent::Dense);
+    let (record, _) = encode(trees, [mark.published, mark.counter], SavedLeaves::All);
     check_room(path, &record)?;
     files::replace_with_room(path, &record)
 }
 
-/// Fails if the records would take much of the free space. They only save time, but without that space the engine could not even
-/// delete keys. The trees take up to 10 MiB, which is more than the whole reserve of a small volume.
+/// Fails if the records would take much of the free space. Records only save time, whereas without free space the
+/// engine could not even delete keys. The trees take up to 10 MiB, which exceeds the whole reserve of a small volume.
 pub(super) fn check_room(path: &Path, records: &[u8]) -> Result<(), DirectoryError> {
     let free_bytes = path.parent().and_then(disk_space::of).map_or(u64::MAX, |(available, _)| available);
-    if records.len() as u64 > free_bytes / FREE_SPACE_SHARE {
+    if records.len() as u64 > free_bytes / FREE_SPACE_DIVISOR {
         return Err(DirectoryError::io("write", path)(ErrorKind::StorageFull.into()));
     }
     Ok(())
 }
 
-/// Loads the trees that were ready. `None` if the file does not belong to this mark or is damaged.
+/// Loads the trees that were ready at the last shutdown. `None` if the file is missing, is damaged, or does not belong
+/// to this mark.
 pub(in crate::store) fn load(path: &Path, partitions: PartitionCount, mark: HighWaterMark) -> Option<Trees> {
     let trees = Trees::new(partitions, false);
-    decode(&mut &files::read(path).ok()??[..], &trees, [mark.published, mark.counter])?;
+    let Ok(Some(content)) = files::read(path) else { return None };
+
+    decode(&mut &content[..], &trees, [mark.published, mark.counter])?;
     Some(trees)
 }
 
-/// Returns a record and its checksum. The `stamp` tells what the record belongs to.
-pub(super) fn encode(trees: &Trees, stamp: [u64; 2], extent: Extent) -> (Vec<u8>, u64) {
-    let mut content = header(trees, stamp);
-    for partition in 0..trees.partitions().get() {
-        let Some(SavedTree { is_whole, leaves, counters }) =
-            trees.export(PartitionId(partition), extent != Extent::Changes)
-        else {
-            content.push(NO_TREE);
-            continue;
+/// Returns a record with this label, and its checksum.
+pub(super) fn encode(trees: &Trees, label: [u64; 2], leaves: SavedLeaves) -> (Vec<u8>, u64) {
+    let mut record = header(trees, label);
+
+    for partition in (0..trees.partitions().get()).map(PartitionId) {
+        let saved = match leaves {
+            SavedLeaves::All | SavedLeaves::Nonzero => trees.export_whole(partition),
+            SavedLeaves::Changed => trees.export_changes(partition),
         };
-        if is_whole && leaves.is_empty() {
-            content.push(ZEROS);
-        } else if extent == Extent::Dense {
-            content.push(ALL_LEAVES);
-            let mut all = vec![[0; 8]; trees.leaf_count()];
-            leaves.into_iter().for_each(|(at, leaf)| all[at] = leaf.to_le_bytes());
-            content.extend_from_slice(all.as_flattened());
-        } else {
-            content.push(if is_whole { LEAVES_BESIDE_ZEROS } else { CHANGED_LEAVES });
-            content.extend((leaves.len() as u64).to_le_bytes());
-            for (at, leaf) in leaves {
-                content.extend_from_slice(
-                    &u16::try_from(at).expect("invariant: a tree has at most 2¹⁶ leaves").to_le_bytes(),
-                );
-                content.extend_from_slice(&leaf.to_le_bytes());
-            }
+        match saved {
+            Some(tree) => put_tree(&mut record, tree, leaves, trees.leaf_count()),
+            None => record.push(NO_TREE),
         }
-        content.extend((counters.len() as u64).to_le_bytes());
-        content.extend(counters.iter().flat_map(|(actor, counter)| [actor.0, *counter]).flat_map(u64::to_le_bytes));
     }
-    let checksum = xxh3_64(&content);
-    content.extend(checksum.to_le_bytes());
-    (content, checksum)
+
+    let checksum = xxh3_64(&record);
+    record.extend(checksum.to_le_bytes());
+    (record, checksum)
 }
 
-/// Takes a record from the front of `rest`, applies it to the trees, and returns its checksum. `None` if the record has another
-/// stamp or is damaged. The trees are useless then.
-pub(super) fn decode(rest: &mut &[u8], trees: &Trees, stamp: [u64; 2]) -> Option<u64> {
+fn put_tree(record: &mut Vec<u8>, tree: SavedTree, saved_leaves: SavedLeaves, leaf_count: usize) {
+    let SavedTree { is_whole, leaves, counters } = tree;
+
+    if is_whole && leaves.is_empty() {
+        record.push(ZEROS);
+    } else if saved_leaves == SavedLeaves::All {
+        let mut all = vec![[0; 8]; leaf_count];
+        for (number, leaf) in leaves {
+            all[number] = leaf.to_le_bytes();
+        }
+        record.push(ALL_LEAVES);
+        record.extend_from_slice(all.as_flattened());
+    } else {
+        record.push(if is_whole { NONZERO_LEAVES } else { CHANGED_LEAVES });
+        record.extend((leaves.len() as u64).to_le_bytes());
+        for (number, leaf) in leaves {
+            let number = u16::try_from(number).expect("invariant: a tree has at most 2¹⁶ leaves");
+            record.extend_from_slice(&number.to_le_bytes());
+            record.extend_from_slice(&leaf.to_le_bytes());
+        }
+    }
+
+    record.extend((counters.len() as u64).to_le_bytes());
+    for (actor, counter) in counters {
+        record.extend(actor.0.to_le_bytes());
+        record.extend(counter.to_le_bytes());
+    }
+}
+
+/// Takes a record from the front of `rest`, applies it to the trees, and returns its checksum.
+///
+/// Returns `None` if the record has another label or is damaged. The trees must then be discarded, because a part of
+/// the record may have been applied.
+pub(super) fn decode(rest: &mut &[u8], trees: &Trees, label: [u64; 2]) -> Option<u64> {
     let record = *rest;
-    *rest = rest.strip_prefix(header(trees, stamp).as_slice())?;
+    *rest = rest.strip_prefix(header(trees, label).as_slice())?;
+
     for partition in 0..trees.partitions().get() {
-        let [form] = take::<1>(rest, 1)?[0];
+        let form = *rest.split_off_first()?;
         let saved = if form == NO_TREE { None } else { Some(take_tree(rest, form, trees.leaf_count())?) };
         trees.import(PartitionId(partition), saved);
     }
-    let checksum = xxh3_64(&record[..record.len() - rest.len()]);
-    (u64::from_le_bytes(take(rest, 1)?[0]) == checksum).then_some(checksum)
+
+    let content = &record[..record.len() - rest.len()];
+    let checksum = xxh3_64(content);
+    (take_u64(rest)? == checksum).then_some(checksum)
 }
 
 fn take_tree(rest: &mut &[u8], form: u8, leaf_count: usize) -> Option<SavedTree> {
-    let numbered = |&[low, high, ref leaf @ ..]: &[u8; 10]| {
-        let at = usize::from(u16::from_le_bytes([low, high]));
-        (at < leaf_count).then(|| (at, u64::from_le_bytes(*leaf)))
-    };
     let leaves = match form {
         ZEROS => Vec::new(),
-        ALL_LEAVES => take(rest, leaf_count)?.iter().copied().map(u64::from_le_bytes).enumerate().collect(),
-        CHANGED_LEAVES | LEAVES_BESIDE_ZEROS => take_counted(rest)?.iter().map(numbered).collect::<Option<_>>()?,
+        ALL_LEAVES => take_items(rest, leaf_count)?.iter().copied().map(u64::from_le_bytes).enumerate().collect(),
+        CHANGED_LEAVES | NONZERO_LEAVES => {
+            let items = take_counted_items(rest)?;
+            items.iter().map(|item| decode_numbered_leaf(item, leaf_count)).collect::<Option<_>>()?
+        }
         _ => return None,
     };
-    let counter = |&pair: &[u8; 16]| {
-        let pair = u128::from_le_bytes(pair);
-        (ActorId(pair as u64), (pair >> 64) as u64)
-    };
-    Some(SavedTree {
-        is_whole: form != CHANGED_LEAVES,
-        leaves,
-        counters: take_counted(rest)?.iter().map(counter).collect(),
-    })
+
+    let counters = take_counted_items(rest)?.iter().map(decode_counter).collect();
+    Some(SavedTree { is_whole: form != CHANGED_LEAVES, leaves, counters })
+}
+
+/// Decodes a leaf's number (2 bytes) and its value (8 bytes).
+fn decode_numbered_leaf(item: &[u8; 10], leaf_count: usize) -> Option<(usize, u64)> {
+    let [low, high, leaf @ ..] = *item;
+    let number = usize::from(u16::from_le_bytes([low, high]));
+    (number < leaf_count).then_some((number, u64::from_le_bytes(leaf)))
+}
+
+/// Decodes a storage instance (8 bytes) and its counter (8 bytes).
+fn decode_counter(item: &[u8; 16]) -> (ActorId, u64) {
+    let both = u128::from_le_bytes(*item);
+    (ActorId(both as u64), (both >> 64) as u64)
 }
 
 /// Takes a count, and that many items of `N` bytes.
-fn take_counted<'a, const N: usize>(rest: &mut &'a [u8]) -> Option<&'a [[u8; N]]> {
-    let count = usize::try_from(u64::from_le_bytes(take(rest, 1)?[0])).ok()?;
-    take(rest, count)
+fn take_counted_items<'a, const N: usize>(rest: &mut &'a [u8]) -> Option<&'a [[u8; N]]> {
+    let count = usize::try_from(take_u64(rest)?).ok()?;
+    take_items(rest, count)
 }
 
-fn take<'a, const N: usize>(rest: &mut &'a [u8], count: usize) -> Option<&'a [[u8; N]]> {
-    Some(rest.split_off(..count.checked_mul(N)?)?.as_chunks().0)
+fn take_u64(rest: &mut &[u8]) -> Option<u64> {
+    Some(u64::from_le_bytes(take_items(rest, 1)?[0]))
 }
 
-fn header(trees: &Trees, stamp: [u64; 2]) -> Vec<u8> {
+/// Takes `count` items of `N` bytes.
+fn take_items<'a, const N: usize>(rest: &mut &'a [u8], count: usize) -> Option<&'a [[u8; N]]> {
+    let bytes = rest.split_off(..count.checked_mul(N)?)?;
+    let (items, _) = bytes.as_chunks();
+    Some(items)
+}
+
+fn header(trees: &Trees, label: [u64; 2]) -> Vec<u8> {
     let mut header = Vec::with_capacity(HEADER_BYTES);
     header.extend(MAGIC);
-    header.extend(stamp.into_iter().flat_map(u64::to_le_bytes));
+    header.extend(label.into_iter().flat_map(u64::to_le_bytes));
     header.extend(u32::from(trees.partitions().get()).to_le_bytes());
     header.extend((trees.leaf_count() as u32).to_le_bytes());
     header

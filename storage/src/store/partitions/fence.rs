@@ -1,12 +1,18 @@
-//! Fences: which plans this node still accepts for a partition, and which it accepts already (S5).
+//! Fences make this node reject operations that were planned for the wrong replicas of a partition (S5).
 //!
-//! A request is planned with the topology of one view, and each of its operations carries the epoch of that topology.
-//! While a partition changes hands, its replicas must not carry out operations whose plan names the wrong ones. So a node
-//! raises the partition's fence before it reports a topology as installed.
+//! A coordinator plans a request with one topology, and each of the request's operations carries that topology's epoch.
+//! A partition's [`Fence`] is the range of epochs that this node accepts. While the partition moves, its replicas must
+//! not carry out operations that were planned for other replicas. So a node raises its fences before it reports a
+//! topology as installed.
 //!
-//! A write is compared with the fence after it is counted as in flight, and a read after it has its value. In the
-//! opposite order, an operation could pass the fence, pause while the fence is raised and the data moves on, and then
-//! acknowledge a write that no replica keeps, or report as missing what was removed meanwhile.
+//! A write is compared with the fence *after* it is counted as in flight, and a read *after* it has its value. The
+//! opposite order would allow this:
+//!
+//! 1. An operation passes the fence, and its thread pauses.
+//! 2. The fence is raised. The partition is copied to its new replica, and removed here.
+//! 3. The thread continues. A write is acknowledged although no replica keeps it, or a read reports a key as missing.
+//!
+//! Operations without a plan, such as background work, carry [`Epoch::ANY`] and pass every fence.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -17,12 +23,13 @@ use rondo_simulation::mutant;
 
 use crate::Key;
 use crate::store::rows::in_flight::EarlierWrites;
-use crate::store::{Partitions, ServingState, StoreCore, StoreError};
+use crate::store::{Partitions, StoreCore, StoreError};
 
-/// The pause before [`Partitions::install`] looks again. Most writes take longer than this, because they wait for an fsync.
+/// The pause before [`Partitions::install`] checks the writes again. Most writes take longer than this, because
+/// they wait for an fsync.
 const INSTALL_PAUSE: Duration = Duration::from_millis(1);
 
-/// The epochs that a partition accepts, as a topology demands it of this node.
+/// The epochs for which this node accepts operations on a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fence {
     /// The lowest epoch that reads and writes may have been planned with.
@@ -40,6 +47,8 @@ impl Fence {
     /// [`accepts_write`](rondo_ring::Placement::accepts_write) accept for a bucket with the greatest N.
     pub fn of(topology: &Topology, partition: PartitionId, node: NodeId) -> Self {
         let placement = topology.placement(partition, topology.n());
+
+        // A node that reads do not ask accepts a write only once it has installed the topology of that write.
         let upto = if placement.read_set().contains(&node) { Epoch::ANY } else { topology.epoch() };
         Self { from: placement.since, upto }
     }
@@ -52,11 +61,11 @@ pub(in crate::store) struct Fences {
     fences: Box<[StoredFence]>,
     /// The highest epoch that was installed. Locked while fences are raised.
     installed: Mutex<Epoch>,
-    /// The same, once its fences are raised.
+    /// The highest epoch whose fences are all raised. Unlike `installed`, it can be read without a lock.
     raised: AtomicU64,
 }
 
-/// Both epochs are in one cache line.
+/// A [`Fence`] in atomics. The alignment keeps both epochs in one cache line.
 #[derive(Debug)]
 #[repr(align(16))]
 struct StoredFence {
@@ -70,7 +79,7 @@ impl StoredFence {
     }
 
     /// Writes `from` first, and [`load`](Self::load) reads it last. So a new `upto` is never seen with an old `from`,
-    /// and an operation between the two gets through only if the old fence accepts it.
+    /// and an operation between the two stores passes only if the old fence accepts it.
     fn store(&self, Fence { from, upto }: Fence) {
         self.from.store(from.0, Ordering::SeqCst);
         self.upto.store(upto.0, Ordering::SeqCst);
@@ -83,19 +92,20 @@ impl StoredFence {
 }
 
 impl Fences {
-    /// Closed fences. A start does not know which topology this node had installed, so it must not accept a plan before
-    /// the first installation.
+    /// Creates closed fences. After a restart the store does not know which topology it had installed, so it must not
+    /// accept any planned operation before the first installation.
     pub(in crate::store) fn new(partitions: PartitionCount) -> Self {
         let fences = (0..partitions.get()).map(|_| StoredFence::new(Fence::CLOSED)).collect();
         Self { partitions, fences, installed: Mutex::new(Epoch(0)), raised: AtomicU64::new(0) }
     }
 
-    /// Raises the fences, unless a later topology was installed. Its fences are at least as high.
+    /// Raises the fences. It does nothing if a later topology is installed, whose fences are at least as high.
     fn raise(&self, epoch: Epoch, fences: impl IntoIterator<Item = (PartitionId, Fence)>) {
         let mut installed = self.installed.lock();
         if epoch < *installed {
             return;
         }
+
         *installed = epoch;
         for (partition, fence) in fences {
             self.fences[usize::from(partition.0)].store(fence);
@@ -104,7 +114,11 @@ impl Fences {
     }
 
     fn accept_read(&self, token: Token, planned: Epoch) -> bool {
-        self.of(token).load().from <= planned || mutant("serves old readers")
+        if mutant("serves old readers") {
+            return true;
+        }
+
+        self.of(token).load().from <= planned
     }
 
     fn accept_write(&self, token: Token, planned: Epoch) -> bool {
@@ -154,23 +168,30 @@ impl StoreCore {
         self.serving.get().is_none_or(|serving| serving.fences.accept_read(token, planned))
     }
 
-    /// Returns true if the fence accepts a write that was planned with this epoch. Call it after the write was counted.
+    /// Returns true if the fence accepts a write that was planned with this epoch. Call it after the write was
+    /// counted as in flight.
     pub(in crate::store) fn accepts_write(&self, token: Token, planned: Epoch) -> bool {
         self.serving.get().is_none_or(|serving| serving.fences.accept_write(token, planned))
     }
 
-    /// Like [`accepts_write`](Self::accepts_write). A node that is in the table, but no replica for the key's bucket, also waits
-    /// for the topology of the plan. It removes the bucket's rows before it installs that.
+    /// Like [`accepts_write`](Self::accepts_write), but also considers the N of the key's bucket.
     pub(in crate::store) fn accepts_write_of(&self, key: &Key, planned: Epoch) -> bool {
-        let may_keep = |serving: &ServingState| {
-            let is_known = planned == Epoch::ANY || planned.0 <= serving.fences.raised.load(Ordering::SeqCst);
-            is_known || serving.stable.owns(serving.fences.partitions.partition_of(key.token()), key.bucket())
-        };
-        self.serving.get().is_none_or(may_keep) && self.accepts_write(key.token(), planned)
+        let Some(serving) = self.serving.get() else { return true };
+        let fences = &serving.fences;
+
+        // A fence applies to the greatest N, so it can be open on a node that is no replica for a bucket with a smaller
+        // N. Such a node must also wait for the topology of the plan. It removes the bucket's rows before it installs
+        // that topology, and the write would be removed with them.
+        let has_installed_plan = planned == Epoch::ANY || planned.0 <= fences.raised.load(Ordering::SeqCst);
+        if !has_installed_plan && !serving.stable.owns(fences.partitions.partition_of(key.token()), key.bucket()) {
+            return false;
+        }
+
+        self.accepts_write(key.token(), planned)
     }
 
-    /// Returns what was read, unless the partition has moved on since the read was planned. `read` is an argument, so
-    /// that the comparison comes after it.
+    /// Returns `read`, unless the partition has moved since the read was planned. Taking the result as an argument
+    /// ensures that the fence is checked after the value was read.
     pub(in crate::store) fn unless_moved<T>(&self, key: &Key, planned: Epoch, read: T) -> Result<T, StoreError> {
         if self.accepts_read(key.token(), planned) { Ok(read) } else { Err(StoreError::Moved) }
     }

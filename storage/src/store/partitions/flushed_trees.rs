@@ -1,8 +1,14 @@
-//! Saves the Merkle trees with each flush, so that a start after a crash reads only the rows that the commit log has replaced.
+//! Saves the Merkle trees with each flush of the memtables. A start after a crash then need not scan all rows. It loads
+//! the trees, and *replays* into them only the writes that are in the commit log.
 //!
-//! The file is a chain of [`digests`] records. The first has whole trees. Each later one has the leaves that have changed, and the
-//! checksum of the record before it. A row that is flushed with the memtables names their last batch and the checksum of their record.
-//! So the tables themselves say which record describes them, whatever happened to the file. Without that record, a scan builds the trees.
+//! The file is a chain of records in the format of [`digests`]. The first record has whole trees. Each later one has
+//! the leaves that have changed, and the checksum of the record before it.
+//!
+//! The file and the engine's tables cannot be written atomically. So each flush includes one extra row, with the number
+//! of the flush's last batch and the checksum of its record. The tables themselves thus say which record describes
+//! them, whatever has happened to the file. If that record is missing, the trees are rebuilt by a scan.
+//!
+//! The engine drives the saving, through [`FlushObserver`].
 
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write as _};
@@ -15,50 +21,61 @@ use parking_lot::Mutex;
 use rondo_ring::{PartitionCount, Token};
 use smallvec::SmallVec;
 
-use super::digests::{self, Extent};
+use super::digests::{self, SavedLeaves};
 use super::merkle::{ReplacedRow, Trees};
 use super::summary::Summary;
 use crate::engine::{Durability, Engine, FlushObserver, Keyspace, Replay, ReplayedRow, Scanned, Write};
 use crate::store::DirectoryError;
 use crate::store::directory::files;
 
-const ROW: &[u8] = b"store/trees";
-/// Never has a value. Its removal gives a flush something to write.
+/// The row that names the record for the flushed tables.
+const LAST_RECORD_ROW: &[u8] = b"store/trees";
+/// A row that never has a value. Removing it gives a flush something to write.
 const UNUSED_ROW: &[u8] = b"store/unused";
-/// The file begins anew once the changes exceed the first record by this many bytes.
+/// The label of a chain's first record. A later record has the checksum of its predecessor as the second number.
+const FIRST_LABEL: [u64; 2] = [0, 0];
+/// A new chain begins once the later records together are this many bytes larger than the first one.
 const CHANGES_BYTES_SPARE: usize = 64 << 10;
-/// The number of rows from the commit log that one step counts.
+/// The number of rows from the commit log that one step replays.
 const STEP_ROWS: usize = 1_024;
 
+/// Writes and reads the file with the trees as of the last flush.
 pub(in crate::store) struct FlushedTrees {
     path: PathBuf,
     trees: OnceLock<Arc<Trees>>,
     is_enabled: AtomicBool,
     /// The last batch of the latest flush whose record has all trees.
     saved_through: AtomicU64,
-    /// Held while the file changes. Locked before `chain`, which the engine's writer takes.
+    /// Held while the file changes. It is locked before `chain`, which the engine's writer also takes.
     writing: Mutex<()>,
     chain: Mutex<Chain>,
-    /// What the loaded trees still lack.
+    /// The rows from the commit log that the loaded trees still lack.
     replay: Mutex<Option<Replay>>,
 }
 
+/// The end of the chain of records, which the next record continues.
 #[derive(Default)]
 struct Chain {
-    /// The checksum of the last record.
-    last: u64,
-    /// How many more bytes of changes may follow. 0: the next record begins the file anew.
+    last_checksum: u64,
+    /// How many more bytes of changes may follow. At 0, the next record begins a new chain.
     bytes_left: usize,
     /// Records that are not written yet.
     unwritten: Vec<u8>,
-    /// Whether they replace the file.
-    begins_anew: bool,
+    /// Whether the unwritten records begin a new chain, and so replace the file.
+    replaces_file: bool,
 }
 
 impl FlushedTrees {
     pub(in crate::store) fn new(path: PathBuf) -> Self {
-        let (trees, is_enabled, saved_through, writing, chain, replay) = Default::default();
-        Self { path, trees, is_enabled, saved_through, writing, chain, replay }
+        Self {
+            path,
+            trees: OnceLock::new(),
+            is_enabled: AtomicBool::new(false),
+            saved_through: AtomicU64::new(0),
+            writing: Mutex::default(),
+            chain: Mutex::default(),
+            replay: Mutex::default(),
+        }
     }
 
     /// Sets the trees to save.
@@ -66,12 +83,14 @@ impl FlushedTrees {
         let _ = self.trees.set(trees);
     }
 
-    /// Allows records, once no earlier release can open the directory again. That one would drop damaged rows and keep the file.
+    /// Turns the saving on. Call it once no earlier release can open the directory again. Such a release would drop
+    /// damaged rows without removing the file, whose trees would then be wrong.
     pub(in crate::store) fn enable(&self) {
         self.is_enabled.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the trees as they were at the last flush. They are ready once [`replay_step`](Self::replay_step) has ended.
+    /// Returns the trees as they were at the last flush, or `None` if that flush has no usable record. They are ready
+    /// once [`replay_step`](Self::replay_step) has gone through the commit log.
     pub(in crate::store) fn load(
         &self,
         partitions: PartitionCount,
@@ -88,25 +107,26 @@ impl FlushedTrees {
         Some(trees)
     }
 
-    /// Takes the place of [`load`](Self::load) after a clean shutdown. That has saved all trees, but the last flush before it may
-    /// not have, and [`catch_up`](Self::catch_up) needs to know.
+    /// Called instead of [`load`](Self::load) after a clean shutdown. The shutdown has saved the trees in another file,
+    /// but [`catch_up`](Self::catch_up) still needs to know whether the record of the last flush has them all.
     pub(in crate::store) fn check_last_record(&self, partitions: PartitionCount, engine: &dyn Engine) {
         self.read_last_record(partitions, engine);
     }
 
-    /// Returns the last batch of the record that the tables name, and its trees. Notes whether it has them all.
+    /// Returns the last batch and the trees of the record that the tables name. If that record has all trees, it also
+    /// sets `saved_through`.
     fn read_last_record(&self, partitions: PartitionCount, engine: &dyn Engine) -> Option<(u64, Trees)> {
-        let row = engine.get(Keyspace::Meta, ROW).ok()??;
-        let (last_batch, checksum) = row.split_first_chunk()?;
+        let Ok(Some(row)) = engine.get(Keyspace::Meta, LAST_RECORD_ROW) else { return None };
+        let (last_batch, wanted_checksum) = row.split_first_chunk()?;
         let last_batch = u64::from_le_bytes(*last_batch);
-        let wanted = u64::from_le_bytes(checksum.try_into().ok()?);
+        let wanted_checksum = u64::from_le_bytes(wanted_checksum.try_into().ok()?);
 
-        let content = files::read(&self.path).ok()??;
+        let Ok(Some(content)) = files::read(&self.path) else { return None };
         let trees = Trees::new(partitions, false);
         let mut rest = &content[..];
-        let mut last = digests::decode(&mut rest, &trees, [0; 2])?;
-        while last != wanted {
-            last = digests::decode(&mut rest, &trees, [0, last])?;
+        let mut checksum = digests::decode(&mut rest, &trees, FIRST_LABEL)?;
+        while checksum != wanted_checksum {
+            checksum = digests::decode(&mut rest, &trees, [0, checksum])?;
         }
 
         if are_complete(&trees) {
@@ -115,8 +135,8 @@ impl FlushedTrees {
         Some((last_batch, trees))
     }
 
-    /// Asks for a flush if the last one came before the trees were complete: at the start, or during a scan. On a node with few
-    /// writes the next one could be far away, and a crash until then would cost another scan.
+    /// Asks for a flush if the last one came before the trees were complete, as at the start or during a scan. On a
+    /// node with few writes the next flush could be far away, and a crash before it would cost another scan.
     pub(in crate::store) fn catch_up(&self, engine: &dyn Engine) {
         let is_behind = self.saved_through.load(Ordering::Relaxed) < engine.status().flushed;
         if !is_behind || !self.trees_to_save().is_some_and(are_complete) {
@@ -131,47 +151,59 @@ impl FlushedTrees {
     }
 
     fn trees_to_save(&self) -> Option<&Trees> {
-        self.trees.get().map(Arc::as_ref).filter(|_| self.is_enabled.load(Ordering::Relaxed))
+        let trees = self.trees.get()?;
+        if self.is_enabled.load(Ordering::Relaxed) { Some(trees) } else { None }
     }
 
-    /// Counts some of the rows from the commit log. Waits for the disk. Returns false if there was nothing to do.
+    /// Adds the next rows from the commit log to the trees. Waits for the disk. Returns false if none were left.
     pub(in crate::store) fn replay_step(&self, trees: &Trees) -> bool {
         let mut replay = self.replay.lock();
         let Some(Replay { rows, .. }) = &mut *replay else { return false };
-        if rows.take(STEP_ROWS).map(|row| count(trees, row)).count() < STEP_ROWS {
+
+        let mut replayed = 0;
+        for row in rows.take(STEP_ROWS) {
+            replay_row(trees, row);
+            replayed += 1;
+        }
+
+        if replayed < STEP_ROWS {
             trees.end_replay();
             *replay = None;
         }
         true
     }
 
-    /// Durably removes all records. Call it after the trees of damaged partitions are forgotten, and before the engine drops their rows:
-    /// no batch reports that loss.
+    /// Durably removes all records. Call it after the trees of damaged partitions are forgotten, and before the engine
+    /// drops their rows. The commit log does not show that loss, so a replay would leave the lost rows in the trees.
     pub(in crate::store) fn discard(&self) -> Result<(), DirectoryError> {
         let _writing = self.writing.lock();
         *self.chain.lock() = Chain::default();
         self.saved_through.store(0, Ordering::Relaxed);
+
         match fs::remove_file(&self.path) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(DirectoryError::io("remove", &self.path)(error)),
             _ => files::sync_parent(&self.path),
         }
     }
 
-    fn write(&self, records: &[u8], begins_anew: bool) -> Result<(), DirectoryError> {
+    fn write(&self, records: &[u8], replaces_file: bool) -> Result<(), DirectoryError> {
         digests::check_room(&self.path, records)?;
-        if begins_anew {
+        if replaces_file {
             return files::replace_with_room(&self.path, records);
         }
 
-        let written = OpenOptions::new().append(true).open(&self.path).and_then(|mut file| {
-            file.write_all(records)?;
-            file.sync_data()
-        });
-        written.map_err(DirectoryError::io("write", &self.path))
+        self.append(records).map_err(DirectoryError::io("write", &self.path))
+    }
+
+    fn append(&self, records: &[u8]) -> std::io::Result<()> {
+        let mut file = OpenOptions::new().append(true).open(&self.path)?;
+        file.write_all(records)?;
+        file.sync_data()
     }
 }
 
 impl FlushObserver for FlushedTrees {
+    /// Encodes the record for the memtables that end with the batch `published`, and returns the row that names it.
     fn closed(&self, published: u64) -> Option<Write> {
         let trees = self.trees_to_save()?;
         if are_complete(trees) {
@@ -180,28 +212,38 @@ impl FlushObserver for FlushedTrees {
 
         let chain = &mut *self.chain.lock();
         if chain.bytes_left == 0 {
-            let (unwritten, last) = digests::encode(trees, [0; 2], Extent::Sparse);
-            *chain = Chain { last, bytes_left: unwritten.len() + CHANGES_BYTES_SPARE, unwritten, begins_anew: true };
+            let (record, checksum) = digests::encode(trees, FIRST_LABEL, SavedLeaves::Nonzero);
+            *chain = Chain {
+                last_checksum: checksum,
+                bytes_left: record.len() + CHANGES_BYTES_SPARE,
+                unwritten: record,
+                replaces_file: true,
+            };
         } else {
-            let (record, last) = digests::encode(trees, [0, chain.last], Extent::Changes);
-            (chain.last, chain.bytes_left) = (last, chain.bytes_left.saturating_sub(record.len()));
+            let (record, checksum) = digests::encode(trees, [0, chain.last_checksum], SavedLeaves::Changed);
+            chain.last_checksum = checksum;
+            chain.bytes_left = chain.bytes_left.saturating_sub(record.len());
             chain.unwritten.extend_from_slice(&record);
         }
-        let value = [published, chain.last].map(u64::to_le_bytes).concat();
-        Some(Write { keyspace: Keyspace::Meta, key: Bytes::from_static(ROW), value: Some(value.into()) })
+
+        let value = [published, chain.last_checksum].map(u64::to_le_bytes).concat();
+        Some(Write { keyspace: Keyspace::Meta, key: Bytes::from_static(LAST_RECORD_ROW), value: Some(value.into()) })
     }
 
+    /// Writes the records that [`closed`](Self::closed) has encoded to the file.
     fn flushing(&self) {
         let _writing = self.writing.lock();
-        let (records, begins_anew) = {
-            let chain = &mut *self.chain.lock();
-            (std::mem::take(&mut chain.unwritten), std::mem::take(&mut chain.begins_anew))
-        };
+
+        let mut chain = self.chain.lock();
+        let records = std::mem::take(&mut chain.unwritten);
+        let replaces_file = std::mem::take(&mut chain.replaces_file);
+        drop(chain);
+
         if records.is_empty() {
             return;
         }
 
-        if let Err(error) = self.write(&records, begins_anew) {
+        if let Err(error) = self.write(&records, replaces_file) {
             tracing::warn!(%error, "the Merkle trees were not saved: after a crash they would have to be rebuilt");
             *self.chain.lock() = Chain::default();
 
@@ -215,14 +257,26 @@ fn are_complete(trees: &Trees) -> bool {
     trees.ready() == usize::from(trees.partitions().get())
 }
 
-/// Reports a row to the trees, as its write once did. If either version cannot be read, the partition is scanned.
-fn count(trees: &Trees, ReplayedRow { key, before, after }: ReplayedRow) {
-    let Some(token) = key.first_chunk().map(|token| Token(u64::from_be_bytes(*token))) else { return };
-    let summary = |scanned: Option<Scanned>| scanned.map_or(Some(None), |scanned| Summary::of(&scanned).map(Some));
-    let Some((before, after)) = before.ok().and_then(summary).zip(summary(after.map(Scanned::Value))) else {
-        return trees.forget(trees.partitions().partition_of(token));
+/// Reports a row from the commit log to the trees, as its write did before the crash. If the row's old or new version
+/// cannot be read, the partition's tree is discarded, and a scan rebuilds it.
+fn replay_row(trees: &Trees, ReplayedRow { key, before, after }: ReplayedRow) {
+    let Some(token) = key.first_chunk() else { return };
+    let token = Token(u64::from_be_bytes(*token));
+    let discard_tree = || trees.forget(trees.partitions().partition_of(token));
+
+    let replaced = match before {
+        Ok(None) => ReplacedRow::Nothing,
+        Ok(Some(scanned)) if let Some(summary) = Summary::of(&scanned) => ReplacedRow::Digest(summary.digest),
+        Ok(Some(_)) | Err(_) => return discard_tree(),
     };
-    let replaced = before.map_or(ReplacedRow::Nothing, |before| ReplacedRow::Digest(before.digest));
-    let (digest, counters) = after.map(|after| (after.digest, after.counters)).unzip();
-    trees.written(token, &key, 0, replaced, digest, &counters.unwrap_or_default());
+
+    // The order of writes only matters while a tree is being scanned, and none is during a replay.
+    let order = 0;
+    match after.map(Scanned::Value) {
+        None => trees.written(token, &key, order, replaced, None, &[]),
+        Some(scanned) if let Some(summary) = Summary::of(&scanned) => {
+            trees.written(token, &key, order, replaced, Some(summary.digest), &summary.counters);
+        }
+        Some(_) => discard_tree(),
+    }
 }

@@ -1,8 +1,8 @@
-//! Removes the rows of a partition that this node does not own (S6): what a new replica still has of an earlier time, and
-//! what an old replica has after another node has taken over.
+//! Removes the rows of a partition for which this node is not a replica (S6). Anti-entropy does that in two cases: on
+//! an old replica after another node has taken over, and on a new replica that still has rows from an earlier time.
 //!
-//! Each row is removed under the lock of its key, like any other write. Nothing is recorded about the progress. After a
-//! crash the removal begins again, and finds what is left.
+//! Each row is removed under the lock of its key, like any other write. The removal makes passes over the partition
+//! until one finds nothing. Its progress is not stored: after a crash it begins again, and finds what is left.
 
 use std::sync::Arc;
 
@@ -30,21 +30,20 @@ pub type BucketFilter = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 pub struct PartitionRemoval {
     core: Arc<StoreCore>,
     partition: PartitionId,
-    /// The buckets whose rows go. `None`: all.
+    /// The buckets whose rows are removed. `None` means all buckets.
     buckets: Option<BucketFilter>,
     /// The row after which the next page begins.
     after: Option<Bytes>,
-    /// Whether the partition's stable context is forgotten: what is removed was not replaced.
-    has_forgotten: bool,
-    /// True if this pass over the partition has found rows. Then another pass looks for rows that are still there, or
-    /// again.
-    has_found: bool,
+    has_begun: bool,
+    /// Whether the current pass has removed anything. If so, another pass checks that no row has remained or come back.
+    needs_another_pass: bool,
     queued: Option<QueuedPage>,
 }
 
 /// A page of rows whose removal is queued.
 struct QueuedPage {
     earlier: EarlierWrites,
+    /// The engine's generation before the page was queued. It changes if a write fails.
     generation: u64,
 }
 
@@ -53,21 +52,22 @@ impl Partitions<'_> {
     /// replica, since a write that arrives meanwhile may be removed as well. A node that becomes a replica again removes
     /// its old rows before it installs the topology that says so.
     ///
-    /// If this node may have coordinated writes of the partition, it goes on as another storage instance (S2).
+    /// If this node may have coordinated writes of the partition, it continues as another storage instance, so that
+    /// no later dot covers a removed write (S2).
     pub fn remove(&self, partition: PartitionId) -> PartitionRemoval {
         PartitionRemoval {
             core: self.core.clone(),
             partition,
             buckets: None,
             after: None,
-            has_forgotten: false,
-            has_found: false,
+            has_begun: false,
+            needs_another_pass: false,
             queued: None,
         }
     }
 
-    /// Like [`remove`](Self::remove), but if `buckets` is given, only their rows go. The stable
-    /// context then stays. It does not apply to buckets that this node does not own.
+    /// Like [`remove`](Self::remove), but if `buckets` is given, only the rows of those buckets are removed. The stable
+    /// context then stays, because it does not apply to buckets for which this node is not a replica.
     pub fn remove_rows(&self, partition: PartitionId, buckets: Option<BucketFilter>) -> PartitionRemoval {
         PartitionRemoval { buckets, ..self.remove(partition) }
     }
@@ -86,33 +86,52 @@ impl PartitionRemoval {
                 return Err(EngineError::Write("some rows may not be removed yet".into()).into());
             }
         }
+
         let generation = self.core.engine.generation();
-        if !std::mem::replace(&mut self.has_forgotten, true) && self.buckets.is_none() {
+        let is_first_step = !self.has_begun;
+        self.has_begun = true;
+
+        if is_first_step && self.buckets.is_none() {
+            // The stable context would claim that the removed rows were deleted or replaced.
             Stability { core: &self.core }.forget(self.partition)?;
-            // Even without rows, another pass waits until that is done.
-            self.has_found = true;
-            self.queued = Some(QueuedPage { earlier: self.core.writes.in_flight.earlier(), generation });
+
+            // Even if there are no rows, another pass follows, which waits until the context's row is removed.
+            self.needs_another_pass = true;
+            self.await_queued_writes(generation);
         }
+
         let rows = self.next_rows()?;
-        let Some(last) = rows.last().cloned() else {
-            self.after = None;
-            return Ok(if std::mem::take(&mut self.has_found) { Rebuild::Advanced } else { Rebuild::Finished });
-        };
-        // A row that is not the row of a key cannot be read either, and is left.
-        let keys = rows.into_iter().filter_map(|row| Key::from_row(row).ok());
-        for key in keys.filter(|key| self.buckets.as_ref().is_none_or(|goes| goes(key.bucket()))) {
-            self.has_found = true;
-            self.remove_row(&key)?;
+        let Some(last) = rows.last().cloned() else { return Ok(self.end_pass()) };
+
+        for row in rows {
+            // A row that does not belong to a valid key cannot be read either, so it is left.
+            let Ok(key) = Key::from_row(row) else { continue };
+            if self.buckets.as_ref().is_none_or(|is_removed| is_removed(key.bucket())) {
+                self.needs_another_pass = true;
+                self.remove_row(&key)?;
+            }
         }
+
         self.after = Some(last);
-        self.queued = Some(QueuedPage { earlier: self.core.writes.in_flight.earlier(), generation });
+        self.await_queued_writes(generation);
         Ok(Rebuild::Advanced)
+    }
+
+    /// Makes the next step wait for the writes that are queued now, and check that none of them has failed.
+    fn await_queued_writes(&mut self, generation: u64) {
+        self.queued = Some(QueuedPage { earlier: self.core.writes.in_flight.earlier(), generation });
+    }
+
+    fn end_pass(&mut self) -> Rebuild {
+        self.after = None;
+        if std::mem::take(&mut self.needs_another_pass) { Rebuild::Advanced } else { Rebuild::Finished }
     }
 
     fn next_rows(&self) -> Result<Vec<Bytes>, StoreError> {
         let serving = self.core.serving()?;
         let (first, last) = serving.trees.partitions().tokens(self.partition);
         let (from, to) = bounds(first, last, self.after.as_deref());
+
         let rows = self.core.engine.scan(Keyspace::Objects, &from, to.as_deref(), PAGE_ROWS);
         let rows = rows.map_err(|error| self.core.counters.damaged_or(error))?;
         Ok(rows.into_iter().map(|(row, _)| row).collect())
@@ -121,21 +140,25 @@ impl PartitionRemoval {
     fn remove_row(&self, key: &Key) -> Result<(), StoreError> {
         let serving = self.core.serving()?;
         let (access, state) = self.core.admit(key, Writer::Background, None, Epoch::ANY, IoMode::Blocking)?;
+
         let (replaced, before) = match state {
             StoredState::Nothing => return Ok(()),
             StoredState::Found { envelope, object, .. } => (digest_of(&envelope), Some(IndexEntries::of(&object))),
             StoredState::Head(head) => (ReplacedRow::Digest(head.digest), Some(IndexEntries::of(&head.object))),
             StoredState::Unreadable => (ReplacedRow::Unreadable, None),
         };
-        // Before the key is unlocked, because the next dot for it must not cover those that are removed here (S2).
+
+        // This must happen before the key is unlocked. Otherwise the key's next dot could cover the removed ones (S2).
         self.core.dots.forget_instance(serving, &[self.partition]);
-        let (object, durability, hints) = (Bytes::new(), Durability::Fsync, SmallVec::new());
-        let index = IndexChange { before, after: IndexEntries::default() };
-        self.core.commit(
-            access,
-            key,
-            QueuedRow { replaced, object, durability, hints, index, cause: Cause::Upkeep },
-            Box::new(|_| ()),
-        )
+
+        let removal = QueuedRow {
+            replaced,
+            object: Bytes::new(),
+            durability: Durability::Fsync,
+            hints: SmallVec::new(),
+            index: IndexChange { before, after: IndexEntries::default() },
+            cause: Cause::Upkeep,
+        };
+        self.core.commit(access, key, removal, Box::new(|_| ()))
     }
 }

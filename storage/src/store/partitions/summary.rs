@@ -1,6 +1,10 @@
-//! What the engine keeps with the key of a large value, so that the value need not be read. Bytes: `docs/internals/formats.md`.
+//! The *summary* that the engine stores next to the key of a large value, so that many reads can skip the value itself.
 //!
-//! A summary has one of two formats. The short one has only what a Merkle tree needs. The other has the row's [`Head`].
+//! The engine calls [`summarize`] or [`summarize_with_head`] for the large values that it writes to tables. Its scans
+//! can then return the summary instead of the value. There are two formats (docs/internals/formats.md):
+//!
+//! - The short one has only a [`Summary`], which is what the scan that builds the Merkle trees needs.
+//! - The longer one has the row's [`Head`], which also serves listings. A [`Summary`] can be derived from it.
 
 use bytes::Bytes;
 
@@ -8,6 +12,7 @@ use crate::engine::Scanned;
 use crate::store::rows::index::{Counters, counters_of};
 use crate::versions::{ActorId, Object};
 
+// The first byte of a summary.
 const SHORT_FORMAT: u8 = 1;
 const HEAD_FORMAT: u8 = 2;
 
@@ -55,20 +60,23 @@ impl Head {
     }
 }
 
-/// What a Merkle tree needs of a row.
+/// What the scan that builds a Merkle tree needs to know about a row.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::store) struct Summary {
+    /// The digest of the whole envelope.
     pub(in crate::store) digest: u64,
     pub(in crate::store) content: Content,
+    /// The highest counter of each storage instance in the object's context.
     pub(in crate::store) counters: Counters,
 }
 
-/// What a row has, as far as the entries beside it depend on that.
+/// What a row contains. It decides whether the row belongs in the store's list of dead rows or in its list of intents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::store) enum Content {
+    /// Neither a value nor an intent, as after a delete.
     Nothing = 0,
     Value = 1,
-    /// With a value or without one. Only from cluster version 9 on.
+    /// A transaction's intent, with or without a value. It occurs only from cluster version 9 on.
     Intent = 2,
 }
 
@@ -82,7 +90,8 @@ impl Summary {
     }
 
     fn of_envelope(envelope: &Bytes) -> Option<Self> {
-        Some(Self::of_object(&Object::decode(envelope).ok()?, Object::digest(envelope)?))
+        let object = Object::decode(envelope).ok()?;
+        Some(Self::of_object(&object, Object::digest(envelope)?))
     }
 
     fn of_object(object: &Object, digest: u64) -> Self {
@@ -100,16 +109,23 @@ impl Summary {
             return Some(Self::of_object(&head.object, head.digest));
         }
 
-        let (&[SHORT_FORMAT, content], numbers) = bytes.split_first_chunk()? else { return None };
+        let (&[SHORT_FORMAT, content], rest) = bytes.split_first_chunk()? else { return None };
         let content = *[Content::Nothing, Content::Value, Content::Intent].get(usize::from(content))?;
-        let (digest, counters) = numbers.as_chunks().0.split_first()?;
-        let counter = |&[actor, counter]: &[_; 2]| (ActorId(u64::from_le_bytes(actor)), u64::from_le_bytes(counter));
-        let counters = counters.as_chunks().0.iter().map(counter).collect();
+
+        // The rest consists of 8-byte numbers: the digest, and then pairs of a storage instance and its counter.
+        let (numbers, _) = rest.as_chunks::<8>();
+        let (digest, numbers) = numbers.split_first()?;
+        let (pairs, _) = numbers.as_chunks::<2>();
+        let counters = pairs
+            .iter()
+            .map(|&[actor, counter]| (ActorId(u64::from_le_bytes(actor)), u64::from_le_bytes(counter)))
+            .collect();
+
         Some(Self { digest: u64::from_le_bytes(*digest), content, counters })
     }
 }
 
-/// Encodes the short summary of an envelope. `None` if the envelope is damaged, or the summary too long.
+/// Encodes the short summary of an envelope. `None` if the envelope is damaged, or the summary exceeds `bytes_max`.
 pub(in crate::store) fn summarize(envelope: &Bytes, bytes_max: usize) -> Option<Vec<u8>> {
     let Summary { digest, content, counters } = Summary::of_envelope(envelope)?;
 

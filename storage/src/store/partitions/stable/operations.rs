@@ -1,0 +1,239 @@
+//! The calls by which the node reads and extends the store's stable contexts.
+//!
+//! A partition's stable context covers the writes that every replica has seen. A covered write that is missing here
+//! counts as deleted or replaced (S7), so a context may only be in force while this node has all rows of the partition.
+//! A context grows in two ways:
+//!
+//! - The replicas agree on a new one (`antientropy/src/stability.rs`). They report [`Stability::counters_used`] and
+//!   [`Stability::counters_seen`], repair each other, and then call [`Stability::join`].
+//! - This node copies the partition. It calls [`Stability::expect_copy`] with the source's context before the copy, and
+//!   [`Stability::accept_copies`] afterwards.
+//!
+//! A context applies only to keys of which this node is a replica. [`Stability::follow_places`] and
+//! [`Stability::follow_replication`] tell the store which keys those are.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use rondo_ring::PartitionId;
+use rondo_simulation::mutant;
+
+use super::{NO_SLOT, REPLICATION_ROW, StableContexts, StableMoment, n_of, row_of, smallest_n};
+use crate::Key;
+use crate::engine::{Batch, Durability, EngineError, Keyspace, Write};
+use crate::store::{Stability, StoreCore, StoreError, WriteCallback};
+use crate::versions::{ActorId, CausalContext, Dot, StableContext};
+
+impl Stability<'_> {
+    /// Removes from a client's context the writes that every replica of the key has seen, as far as this node knows. A
+    /// read need not look for those writes, whose row may have been reaped.
+    #[must_use]
+    pub fn unsettled(&self, key: &Key, mut context: CausalContext) -> CausalContext {
+        if let Some(serving) = self.core.serving.get() {
+            serving.stable.of(key).settle(&mut context);
+        }
+        context
+    }
+
+    /// What every replica of the partition has seen, as far as this node knows (S7).
+    pub fn context(&self, partition: PartitionId) -> Arc<StableContext> {
+        self.core.serving.get().map(|serving| serving.stable.get(partition)).unwrap_or_default()
+    }
+
+    /// The present moment, for [`join`](Self::join). Read it before you check that the new contexts are valid.
+    pub fn moment(&self) -> StableMoment {
+        self.core.serving.get().map_or(StableMoment(0), |serving| serving.stable.moment())
+    }
+
+    /// Prepares for the copy of a partition from a replica that has seen all of `context`.
+    ///
+    /// Until [`accept_copies`](Self::accept_copies), [`merge`](crate::store::Store::merge) refuses objects that have no
+    /// write beyond that context. They may have been replaced, and this node cannot tell yet.
+    pub fn expect_copy(&self, partition: PartitionId, context: &StableContext) {
+        if let Some(serving) = self.core.serving.get() {
+            serving.stable.partition(partition).write().add_expected(context);
+        }
+    }
+
+    /// Sets this node's replica slot in each partition, among the replicas that reads ask. `None` means that it is not
+    /// one of them. Call it whenever fences are raised.
+    pub fn follow_places(&self, places: impl IntoIterator<Item = (PartitionId, Option<u8>)>) {
+        let Some(serving) = self.core.serving.get() else { return };
+        for (partition, slot) in places {
+            serving.stable.slots[usize::from(partition.0)].store(slot.unwrap_or(NO_SLOT), Ordering::Release);
+        }
+    }
+
+    /// Whether, since the last call, this node has merged a row in the partition of which it was not a replica.
+    pub fn take_foreign_merge(&self, partition: PartitionId) -> bool {
+        let Some(serving) = self.core.serving.get() else { return false };
+        serving.stable.has_foreign_merge[usize::from(partition.0)].swap(false, Ordering::AcqRel)
+    }
+
+    /// The highest counter of each storage instance in the objects of a partition. `None` until the partition's Merkle
+    /// tree is built.
+    pub fn counters_seen(&self, partition: PartitionId) -> Option<Vec<(ActorId, u64)>> {
+        // The stable context stands for the objects that were reaped. By including it, each agreement tells every
+        // replica all that any one of them knows.
+        let mut seen = self.context(partition).seen.clone();
+        if mutant("forgets deletes when n grows") {
+            seen = CausalContext::default();
+        }
+
+        for (actor, counter) in self.core.serving.get()?.trees.counters_seen(partition)? {
+            seen.insert(Dot { actor, counter });
+        }
+        Some(seen.actors().collect())
+    }
+
+    /// The storage instances under which this node writes, as a replica and as a fallback, and a counter that none of
+    /// their dots has exceeded so far. Every write with such a dot has already begun, so a later call of
+    /// [`earlier_writes`](crate::store::Store::earlier_writes) includes it.
+    pub fn counters_used(&self) -> ([ActorId; 2], u64) {
+        let session = self.core.dots.session(&*self.core.engine);
+        ([session.actor, session.for_fallback(0).actor], self.core.dots.last_counter())
+    }
+
+    /// Extends the stable contexts of these partitions (S7). The new contexts are first made durable, and are in force
+    /// once `done` is called with success.
+    ///
+    /// It fails if one of the contexts has been suspended or forgotten after the moment `since`. If it returns an
+    /// error, `done` is not called.
+    pub fn join(
+        &self,
+        contexts: Vec<(PartitionId, StableContext)>,
+        since: StableMoment,
+        done: WriteCallback,
+    ) -> Result<(), StoreError> {
+        let stable = &self.core.serving()?.stable;
+        let _in_order = stable.replication.lock();
+
+        let mut joined = Vec::with_capacity(contexts.len());
+        for (partition, new) in contexts {
+            let mut context = (*stable.get(partition)).clone();
+            context.join(&new);
+            joined.push((partition, context));
+        }
+        if joined.iter().any(|(partition, _)| stable.partition(*partition).read().was_reset_since(since)) {
+            return Err(StoreError::Distrusted);
+        }
+
+        let mut batch: Batch = joined.iter().map(|(partition, context)| put_context(*partition, context)).collect();
+        let core = self.core.clone();
+        let on_written = Box::new(move |written: Result<(), EngineError>| {
+            done(written.and_then(|()| finish_join(&core, joined, since)));
+        });
+
+        // The times up to which receipts were reaped go into the same batch. After a restart, a context without them
+        // would mean that any row may have been reaped.
+        self.core.writes.removed_receipts.save(|times| {
+            batch.extend(times);
+            Ok(self.core.engine.submit(self.core.engine.generation(), batch, Durability::Fsync, on_written)?)
+        })
+    }
+
+    /// Notes that this node has copied these partitions from every source. It now has all that the sources have seen,
+    /// so the expected contexts can come into force.
+    pub fn accept_copies(&self, partitions: &[PartitionId]) {
+        let Some(serving) = self.core.serving.get() else { return };
+        let stable = &serving.stable;
+        let since = stable.moment();
+
+        let mut expected = Vec::new();
+        for &partition in partitions {
+            // A partition whose reads do not count yet may still lack rows.
+            let (first_token, _) = stable.count.tokens(partition);
+            if !self.core.recovery.eligibility.covers(first_token) {
+                continue;
+            }
+
+            let Some(context) = stable.partition(partition).read().expected.clone() else { continue };
+            expected.push((partition, (*context).clone()));
+        }
+
+        // The sources may have reaped rows, together with their receipts, that this store knows nothing about.
+        if stable.allow_reaping() || expected.iter().any(|(_, context)| !context.seen.is_empty()) {
+            self.core.writes.removed_receipts.note_unknown(self.core.clock.now_us());
+        }
+
+        // If this fails, the contexts stay empty until the replicas agree again.
+        if let Err(error) = self.join(expected, since, Box::new(|_| ())) {
+            tracing::debug!(%error, "the stable contexts of copied partitions stay empty for now");
+        }
+    }
+
+    /// Sets the N of each bucket with properties, and under the empty name the N of all other buckets. Call it before a
+    /// change takes effect.
+    ///
+    /// If a greater N makes this node a replica of a bucket, the stable contexts hold for that bucket too. Either the
+    /// node has copied the bucket during the change, or the bucket is empty.
+    pub fn follow_replication(&self, replication: &BTreeMap<String, u8>) -> Result<(), StoreError> {
+        let Some(serving) = self.core.serving.get() else { return Ok(()) };
+        let stable = &serving.stable;
+        let mut known = stable.replication.lock();
+        if *known == *replication {
+            return Ok(());
+        }
+
+        let n_grows = |bucket: &String| n_of(&known, bucket) < n_of(replication, bucket);
+        if known.keys().chain(replication.keys()).any(n_grows) && stable.allow_reaping() {
+            // An empty bucket is not copied, but its former replicas may have reaped rows with receipts.
+            self.core.writes.removed_receipts.note_unknown(self.core.clock.now_us());
+        }
+
+        let forgets_deletes = mutant("forgets deletes when n grows");
+        if forgets_deletes && known.keys().any(n_grows) {
+            forget_unless_first_replica(stable);
+        }
+
+        let value = serde_json::to_vec(replication).expect("names and numbers have a JSON form");
+        let row =
+            Write { keyspace: Keyspace::Meta, key: Bytes::from_static(REPLICATION_ROW), value: Some(value.into()) };
+        let engine = &self.core.engine;
+        engine.submit(engine.generation(), Batch::from_iter([row]), Durability::Interval, Box::new(|_| ()))?;
+
+        stable.smallest_n.store(smallest_n(replication), Ordering::Release);
+        known.clone_from(replication);
+        Ok(())
+    }
+
+    /// Forgets the stable context of a partition of which this node is no longer a replica. The stored context is gone
+    /// once the writes that are then in flight are done.
+    pub(in crate::store) fn forget(&self, partition: PartitionId) -> Result<(), StoreError> {
+        let serving = self.core.serving()?;
+        let _in_order = serving.stable.replication.lock();
+
+        serving.stable.forget(partition);
+        self.core.remove_entry(&row_of(partition), self.core.engine.generation())
+    }
+}
+
+fn put_context(partition: PartitionId, context: &StableContext) -> Write {
+    let value = postcard::to_vec(context).expect("a context has an encoding");
+    Write { keyspace: Keyspace::Meta, key: row_of(partition), value: Some(value.into()) }
+}
+
+/// The second half of [`Stability::join`], once the contexts are on disk.
+fn finish_join(
+    core: &StoreCore,
+    contexts: Vec<(PartitionId, StableContext)>,
+    since: StableMoment,
+) -> Result<(), EngineError> {
+    if let Some(serving) = core.serving.get()
+        && serving.stable.put_into_force(contexts, since)
+    {
+        return Ok(());
+    }
+    Err(EngineError::Write("the stable context was forgotten meanwhile".into()))
+}
+
+/// A deliberate defect, which only the simulator uses.
+fn forget_unless_first_replica(stable: &StableContexts) {
+    for partition in 0..stable.count.get() {
+        if stable.slots[usize::from(partition)].load(Ordering::Acquire) > 0 {
+            stable.forget(PartitionId(partition));
+        }
+    }
+}
