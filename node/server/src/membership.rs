@@ -1,6 +1,15 @@
-//! Drives the state machines of the membership. One task on the control thread owns them, and receives messages.
+//! The membership task, which finds this node's cluster, tracks which members are alive, and takes part in the voters'
+//! decisions on the topology and the catalogue.
 //!
-//! State that a machine must not forget is durable before the answer that depends on it is sent (`durable`).
+//! The rules are state machines in the `gossip` crate. One task on the control thread owns these machines and does
+//! their I/O. The rest of the node holds a [`Membership`] handle, through which it sends events to the task and reads
+//! the task's [`Published`] state.
+//!
+//! The task begins as [`Forming`] (`forming.rs`), and becomes a [`Member`] (`member.rs`) once the node belongs to a
+//! cluster. Start reading at `member.rs`. Most other submodules add the methods for one subject to [`Member`].
+//!
+//! State that a machine must not forget, such as a vote, is on disk before any response that depends on it is sent
+//! (`durable.rs`).
 
 mod catalogue;
 mod changes;
@@ -58,19 +67,20 @@ const TICK: Duration = Duration::from_millis(50);
 
 /// Sends membership messages, and knows the addresses and the health of nodes. Implemented over the peer port.
 pub(crate) trait Network: Send + Sync + 'static {
-    /// Sends a message to an address. If a node answers, calls `reply` with its id and its answer.
+    /// Sends a message to an address, at which the caller may expect a certain node. If a node responds, calls `reply`
+    /// with its id and its response.
     fn call(&self, address: String, expected: Option<NodeId>, message: Message, reply: OnReply);
 
     /// Whether requests to this node currently fail or stay unanswered.
     fn is_suspect(&self, node: NodeId) -> bool;
 
-    /// Whether all nodes answer late, and this one no later than that explains.
+    /// Whether all nodes respond late, and this general slowness explains the delays of `node`.
     fn is_as_slow_as_others(&self, node: NodeId) -> bool;
 
     /// The pauses of this process, and the times of its syncs.
     fn own_times(&self) -> Arc<rondo_peers::OwnTimes>;
 
-    /// Creates the source of the monitor's samples.
+    /// Creates the source of the health monitor's measurements.
     fn sampler(&self) -> rondo_peers::Sampler;
 
     /// Sends a node this many bytes, and calls `on_return` if the node sends them back.
@@ -82,45 +92,41 @@ pub(crate) trait Network: Send + Sync + 'static {
     /// Sets the addresses of these nodes.
     fn addresses(&self, members: &[NodeInfo]);
 
-    /// Frees what is kept of a node that is no member any more.
+    /// Frees everything that is kept about a node that is no longer a member.
     fn forget(&self, node: NodeId);
 
-    /// Records the socket address that the node with this address has announced.
+    /// Records the socket address that the node at `peer_addr`, which may be a host name, has announced.
     fn learn(&self, peer_addr: &str, peer_socket: Option<SocketAddr>);
 
     /// The socket address at which other nodes reach this one, once it is known.
     fn own_socket(&self) -> Option<SocketAddr>;
 
-    /// Sets the topology that this node uses. Requests to other nodes carry its epoch, and members must know its version.
+    /// Sets the topology that this node uses. Requests to other nodes carry its epoch, and members must support its
+    /// cluster version.
     fn set_topology(&self, topology: &Topology);
 }
 
 /// Callback for a reply. It is dropped if no reply comes.
 pub(crate) type OnReply = Box<dyn FnOnce(NodeId, Message) + Send>;
 
-/// Work that another thread hands to the task.
+/// Work that another thread hands to the task. `O` is the part of the task that it runs on: [`Task`] or [`Member`].
 type Continuation<O> = Box<dyn FnOnce(&mut O) + Send>;
 
-/// Messages to the membership task.
+/// Everything that the membership task reacts to.
 enum MembershipEvent {
+    /// The timer has fired.
     Tick,
-    Message {
-        from: NodeId,
-        message: Message,
-        reply: oneshot::Sender<Message>,
-    },
-    Reply {
-        from: NodeId,
-        request: Box<Request>,
-        message: Message,
-    },
+    /// Another node has sent a request, and waits for the response.
+    Message { from: NodeId, message: Message, reply: oneshot::Sender<Message> },
+    /// Another node has responded to a request of this node.
+    Reply { from: NodeId, request: Box<Request>, message: Message },
+    /// A client wants to change bucket properties or access tokens.
     Edit(catalogue::PendingEdit),
-    Disk {
-        used_bytes: u64,
-        available_bytes: u64,
-    },
+    /// The usage of this node's disk was measured.
+    Disk { used_bytes: u64, available_bytes: u64 },
+    /// A write of the bootstrap state has ended.
     BootstrapWritten(Continuation<Task>),
-    /// Dropped if this node is no member yet.
+    /// Work that needs a cluster. It is dropped if this node is not a member yet.
     ForMember(Continuation<Member>),
 }
 
@@ -130,15 +136,16 @@ pub(crate) struct Membership {
     events: mpsc::UnboundedSender<MembershipEvent>,
     published: Arc<ArcSwap<Published>>,
     changes: watch::Receiver<()>,
+    /// Whether this node is being drained before it stops.
     pub(crate) drain: Arc<DrainState>,
-    /// The verdict on this node and its peers.
+    /// The health verdict on this node and its peers.
     pub(crate) health: Arc<NodeHealth>,
 }
 
 /// The state that the membership task publishes. It is replaced as a whole.
 #[derive(Clone, Default)]
 pub(crate) struct Published {
-    /// The founding of the cluster, once it is formed.
+    /// The record of how the cluster was bootstrapped, once this node belongs to one.
     pub(crate) bootstrap_record: Option<Arc<BootstrapRecord>>,
     /// The view for the coordinator, once this node serves requests.
     pub(crate) view: Option<Arc<View>>,
@@ -146,15 +153,19 @@ pub(crate) struct Published {
     pub(crate) members: Arc<Vec<NodeInfo>>,
     /// The other members that have not yet spoken to this node since it started.
     pub(crate) out_of_reach: Arc<BTreeSet<NodeId>>,
-    /// The installed topology: everything that was accepted under an older one is done. The view can be ahead of it.
+    /// The epoch of the installed topology. All operations that this node accepted under an older topology have
+    /// finished. The view can be ahead of this epoch.
     pub(crate) installed: Epoch,
-    /// Whether the cluster goes on without this node's data. Its rows may have been deleted since, so they stay here.
+    /// Whether the cluster has removed this node and carries on without its data. Its keys may have been deleted in
+    /// the cluster since, so it must not pass its rows on.
     pub(crate) is_given_up: bool,
-    /// Whether its hints stay here too.
+    /// Whether this node must not pass its hints on either.
     pub(crate) are_hints_given_up: bool,
-    /// Whether this node does not vote on the topology or the catalogue, because its disk is an old copy (G14).
+    /// Whether this node does not vote on the topology or the catalogue, because its disk is an old copy that may lack
+    /// earlier votes (G14).
     pub(crate) lacks_votes: bool,
-    /// Whether it has gone on deciding with that disk, so that other members may have another topology (G26).
+    /// Whether this node took part in decisions before it found out that its disk is an old copy. Other members may
+    /// then have a different topology (G26).
     pub(crate) may_have_forked: bool,
     /// How far an upgrade has come.
     pub(crate) upgrade: Status,
@@ -167,11 +178,12 @@ pub(crate) struct Published {
 /// Why a process cannot continue as the node that it started as.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ProcessEnd {
-    /// The node was asked to leave the cluster, and has given back everything.
+    /// The node was asked to leave the cluster, and has handed over all its data.
     Left,
     /// The node was removed while it was away. It must begin again as a new one.
     Removed,
-    /// The members remember a later start of this node at this very address. That process has ended, and the disk is an old copy.
+    /// The members remember a later start of this node at the same address. The process of that start has ended, and
+    /// this disk is an old copy.
     Outdated {
         /// Number of that start.
         start: u64,
@@ -186,13 +198,14 @@ pub(crate) enum ProcessEnd {
 }
 
 impl Published {
-    /// Whether a member answers. No member is up until this node serves requests.
+    /// Whether a member is up. No member is up until this node serves requests.
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
         self.view.as_ref().is_some_and(|view| view.liveness(node) == Liveness::Up)
     }
 }
 
 impl Membership {
+    /// Runs `work` on the task. It is dropped if this node is not a member yet.
     fn as_member(&self, work: impl FnOnce(&mut Member) + Send + 'static) {
         let _ = self.events.send(MembershipEvent::ForMember(Box::new(work)));
     }
@@ -215,6 +228,7 @@ impl Membership {
             if let Some(end) = &self.now().end {
                 return end.clone();
             }
+
             // An error means that the process is ending.
             if changes.changed().await.is_err() {
                 std::future::pending::<()>().await;
@@ -222,53 +236,60 @@ impl Membership {
         }
     }
 
-    /// Handles a message of another node, and returns the answer.
+    /// Handles a request of another node, and returns the response.
     pub(crate) async fn handle(&self, from: NodeId, message: Message) -> Message {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let _ = self.events.send(MembershipEvent::Message { from, message, reply });
-        answer.await.unwrap_or_else(|_| Message::Declined("shutting down".into()))
+        response.await.unwrap_or_else(|_| Message::Declined("shutting down".into()))
     }
 
-    /// Notes that this disk is an old copy, so that it may lack votes of this node (G14). That is durable when this
-    /// returns.
+    /// Records that this disk is an old copy. The node stops voting, because it may have forgotten earlier votes (G14).
+    /// The record is durable when this returns.
     pub(crate) async fn distrust_disk(&self) -> io::Result<()> {
-        let (done, noted) = oneshot::channel();
-        self.as_member(move |member| member.distrust_disk(done));
-        noted.await.unwrap_or_else(|_| Err("shutting down".into())).map_err(io::Error::other)
+        let (reply, response) = oneshot::channel();
+        self.as_member(move |member| member.distrust_disk(reply));
+
+        let written = response.await.unwrap_or_else(|_| Err("shutting down".into()));
+        written.map_err(io::Error::other)
     }
 
-    /// Announces this start and publishes a view, so that this node takes requests. `starts`: those of the disk, as they
-    /// were when it was judged.
+    /// Lets this node take requests: the task announces this start to the other members, and publishes a view.
+    ///
+    /// `starts` is the disk's history of starts, as it was when the node checked whether the disk is an old copy.
     pub(crate) fn serve(&self, start: Start, starts: StartHistory) {
         self.as_member(move |member| member.serve(start, starts));
     }
 
-    /// Passes a change of the members on to the voters, or refuses it.
+    /// Passes a membership change on to the voters, or refuses it.
     pub(crate) async fn request(&self, requested: RequestedChange) -> Result<(), ChangeError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.as_member(move |member| drop(reply.send(member.request_change(requested))));
-        // Without an answer this node is no member yet, or the process is ending.
-        answer.await.unwrap_or(Err(ChangeError::NotServing))
+
+        // There is no response if this node is not a member yet, or if the process is ending.
+        response.await.unwrap_or(Err(ChangeError::NotServing))
     }
 
     /// The changes that were requested at this node, and that the voters have yet to decide.
     pub(crate) async fn requested_changes(&self) -> Vec<Change> {
-        let (reply, answer) = oneshot::channel();
-        self.as_member(move |member| drop(reply.send(member.chain.reports.changes().cloned().collect())));
-        answer.await.unwrap_or_default()
+        let (reply, response) = oneshot::channel();
+        self.as_member(move |member| {
+            let changes = member.chain.reports.changes().cloned().collect();
+            let _ = reply.send(changes);
+        });
+        response.await.unwrap_or_default()
     }
 
-    /// Lets the event histories of all members know that this node has all its data again.
+    /// Records in the event histories of all members that this node has all its data again.
     pub(crate) fn repaired(&self, detail: String) {
-        self.as_member(move |member| member.tell_repaired(&detail));
+        self.as_member(move |member| member.announce_repaired(&detail));
     }
 
-    /// Continues the cluster without members that are lost for good (G16). All others must agree. This takes a few
-    /// seconds.
+    /// Continues the cluster without members that are permanently lost. All other members must agree (G16). This takes
+    /// a few seconds. `by` names the operator, for the event history.
     pub(crate) async fn recover(&self, lost: BTreeSet<NodeId>, by: String) -> Result<Recovery, RecoverRefused> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.as_member(move |member| member.recover(&lost, &by, reply));
-        answer.await.unwrap_or(Err(RecoverRefused::Interrupted))
+        response.await.unwrap_or(Err(RecoverRefused::Interrupted))
     }
 
     /// Sets the usage of this node's disk, which the other nodes show.
@@ -281,10 +302,10 @@ impl Membership {
 pub(crate) struct MembershipConfig {
     /// This node's record.
     pub(crate) this: NodeInfo,
-    /// The cluster that this node is configured to found.
-    pub(crate) bootstrap_record: Option<BootstrapOptions>,
-    /// How long it waits for an invitation before it founds one.
-    pub(crate) listening: Duration,
+    /// The cluster that this node is configured to bootstrap. `None` if it only joins an existing one.
+    pub(crate) bootstrap_options: Option<BootstrapOptions>,
+    /// How long this node waits for an invitation from an existing cluster before it bootstraps a new one.
+    pub(crate) invitation_wait: Duration,
     /// Addresses at which it looks for other nodes.
     pub(crate) seeds: Vec<String>,
     /// Options of gossip.
@@ -310,31 +331,35 @@ pub(crate) fn start(
     store: Arc<Store>,
     clock: Clock,
 ) -> Result<Membership, ServerError> {
-    let state = config.files.bootstrap_record().clone();
+    let bootstrap_state = config.files.bootstrap_state().clone();
     let registry = Registry::restore(config.files.registry()?);
     let catalogue = config.files.catalogue()?;
     let remembered = config.files.members()?;
     let votes = config.files.topology().cloned();
-    // An earlier node of this directory had a cluster, with which clients may still work. This one must not found another.
+
+    // If an earlier node in this directory belonged to a cluster, clients may still use that cluster. This node then
+    // looks for it, and must not bootstrap another.
     let former_cluster = config.files.former_cluster()?;
-    let bootstrap_record = config.bootstrap_record.filter(|_| former_cluster.is_empty());
+    let bootstrap_options = if former_cluster.is_empty() { config.bootstrap_options } else { None };
     let seeds = config.seeds.iter().cloned().chain(former_cluster).collect();
-    let bootstrap = Bootstrap::new(config.this.clone(), bootstrap_record, seeds, state.clone())
-        .listening_until(clock.now() + config.listening);
-    let bootstrap = bootstrap.with_versions(rondo_host::highest_version(), config.upgrade.offered_version());
-    let upgrade = upgrade::UpgradeDriver::new(config.this.id, config.upgrade, config.files.held()?);
+    let bootstrap = Bootstrap::new(config.this.clone(), bootstrap_options, seeds, bootstrap_state.clone())
+        .listening_until(clock.now() + config.invitation_wait)
+        .with_versions(rondo_host::highest_version(), config.upgrade.offered_version());
+    let upgrade = upgrade::UpgradeDriver::new(config.this.id, config.upgrade, config.files.upgrade_hold()?);
+
     let (events, received) = mpsc::unbounded_channel();
     let (changed, changes) = watch::channel(());
     let published = Arc::new(ArcSwap::from_pointee(Published::default()));
     let health = NodeHealth::new(network.own_times());
     let drain = Arc::new(DrainState::default());
+
     let task = Task {
         drain: drain.clone(),
         this: config.this,
         seeds: config.seeds,
         files: FileWriter::start(config.files)?,
         bootstrap,
-        bootstrap_writes: Writes::new(Some(state)),
+        bootstrap_writes: Writes::new(Some(bootstrap_state)),
         buckets: config.buckets,
         access: config.access,
         network,
@@ -349,38 +374,45 @@ pub(crate) fn start(
     };
     let forming = Forming { task, options: config.options, upgrade, votes, remembered, catalogue, registry };
     forming.publish();
-    rondo_host::spawn(State::of(Box::new(forming)).run(received));
+
+    let state = TaskState::after(Box::new(forming));
+    rondo_host::spawn(state.run(received));
     Ok(Membership { events, published, changes, drain, health })
 }
 
-/// The two states of the task. There is no way back: a node that has left begins anew in another process.
-enum State {
+/// The two states of the task. A member never returns to `Forming`: a node that has left starts afresh in a new
+/// process.
+enum TaskState {
     Forming(Box<Forming>),
     Member(Box<Member>),
 }
 
-impl State {
-    fn of(forming: Box<Forming>) -> Self {
+impl TaskState {
+    /// The state that follows `forming`. The node becomes a member once its bootstrap record is on disk.
+    fn after(forming: Box<Forming>) -> Self {
         match forming.task.bootstrap_record().cloned() {
             Some(bootstrap_record) => Self::Member(Box::new(forming.into_member(bootstrap_record))),
             None => Self::Forming(forming),
         }
     }
 
+    /// Handles events for as long as the process lives.
     async fn run(mut self, mut events: mpsc::UnboundedReceiver<MembershipEvent>) {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
         loop {
             let event = tokio::select! {
                 biased;
                 Some(event) = events.recv() => event,
                 _ = ticks.tick() => MembershipEvent::Tick,
             };
+
             match self {
                 Self::Member(ref mut member) => member.on_event(event),
                 Self::Forming(mut forming) => {
                     forming.on_event(event);
-                    self = Self::of(forming);
+                    self = Self::after(forming);
                 }
             }
         }

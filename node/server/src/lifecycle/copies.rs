@@ -1,7 +1,11 @@
-//! Tells a copy of a data directory from a member that has moved (G11, docs/decisions/0063-one-cluster.md).
+//! Refuses to start a node on a copy of another member's data directory (docs/decisions/0063-one-cluster.md).
 //!
-//! A copy has the id of its original, and its first word as a member would take the original's place. So a node that may be
-//! at another address than before asks first, with a question that changes nothing.
+//! A copy has the node id of its original. Of two processes with one id, the later one is the member (G11), so the
+//! copy's first gossip message would make the original exit. But a member that has moved to another address looks the
+//! same at first, and must be allowed to start.
+//!
+//! So before the store opens, [`identify`] compares this node's address with the one stored in the directory. If they
+//! may differ, it searches the cluster for a running process with the same id, using a request that changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, UdpSocket};
@@ -22,37 +26,48 @@ use crate::lifecycle::fork::NOWHERE;
 use crate::membership::files::Files;
 use crate::time::Clock;
 
-/// Time limit for the lookup of a name, and for an answer.
-const ANSWER_LIMIT: Duration = Duration::from_secs(1);
-/// Maximum number of members that are asked, beside the seeds.
+/// Time limit for the lookup of a name, and for a response.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of members that are asked, besides the seeds.
 const ASKED_MAX: usize = 16;
 
-/// Returns the name of this node, unless its directory is a copy. `bound` is the address of its peer port.
+/// Returns the name of this node, or fails if its directory is a copy. `bound` is the address of its peer port.
 pub(crate) async fn identify(
     files: &Files,
     identity: Identity,
     settings: &Settings,
     bound: SocketAddr,
 ) -> Result<String, ServerError> {
-    let BootstrapState::Formed(bootstrap_record) = files.bootstrap_record() else { return Ok(settings.name.clone()) };
+    // A directory without a cluster is not a copy of any member.
+    let BootstrapState::Formed(bootstrap_record) = files.bootstrap_state() else { return Ok(settings.name.clone()) };
     identity.set_cluster(bootstrap_record.cluster);
-    let known: Vec<NodeInfo> = files.members()?.into_iter().chain(bootstrap_record.members.clone()).collect();
-    let Some(last) = known.iter().find(|info| info.id == identity.node()) else { return Ok(settings.name.clone()) };
-    let decided = files.topology().and_then(|state| state.known.member(last.id));
-    let name = decided.map_or(&last.name, |member| &member.name);
-    let has_moved = last.peer_addr != settings.advertised_peer(bound);
-    // The clone of a machine advertises the same host name as its original.
-    let has_other_socket = last.peer_socket.is_some_and(|socket| !is_own(socket, bound));
-    if last.peer_addr != NOWHERE && (has_moved || has_other_socket) {
-        let network = Network::new(
-            Arc::new(identity),
-            Arc::new(AddressBook::new()),
-            PeerOptions::default(),
-            Clock::start().origin(),
-        );
-        let search = Search { network, last: last.clone(), bound, has_moved };
-        search.check(&known, settings).await.map_err(ServerError::Copy)?;
+
+    // The stored records come first, so that a search finds them before the older ones from the bootstrap.
+    let mut known = files.members()?;
+    known.extend(bootstrap_record.members.clone());
+    let Some(last_record) = known.iter().find(|info| info.id == identity.node()) else {
+        return Ok(settings.name.clone());
+    };
+
+    let in_topology = files.topology().and_then(|state| state.known.member(last_record.id));
+    let name = match in_topology {
+        Some(member) => &member.name,
+        None => &last_record.name,
+    };
+
+    let has_moved = last_record.peer_addr != settings.advertised_peer(bound);
+    // The clone of a machine advertises the same host name as its original, so only its socket address differs.
+    let has_other_socket = last_record.peer_socket.is_some_and(|socket| !is_own_socket(socket, bound));
+    // `rondo fork` has made this directory part of a new cluster, in which it has no original.
+    let is_forked = last_record.peer_addr == NOWHERE;
+
+    if !is_forked && (has_moved || has_other_socket) {
+        let addresses = Arc::new(AddressBook::new());
+        let network = Network::new(Arc::new(identity), addresses, PeerOptions::default(), Clock::start().origin());
+        let search = SearchForOriginal { network, last_record: last_record.clone(), bound, has_moved };
+        search.run(&known, settings).await.map_err(ServerError::Copy)?;
     }
+
     if *name != settings.name {
         tracing::warn!(
             "this member is named {name}, not {} as configured: it keeps the name it joined with",
@@ -64,92 +79,136 @@ pub(crate) async fn identify(
 
 /// The search for another process with this node's id.
 #[derive(Clone)]
-struct Search {
+struct SearchForOriginal {
     network: Arc<Network>,
-    /// The record of the last process in this directory.
-    last: NodeInfo,
+    /// The record of the last process that ran in this directory.
+    last_record: NodeInfo,
+    /// The address of this process's peer port.
     bound: SocketAddr,
     /// Whether this process advertises another address than the last one.
     has_moved: bool,
 }
 
-/// A node that has answered, and its record of this one.
-struct Answer {
-    from: NodeId,
-    record: Option<NodeInfo>,
+/// A node that has responded to the search.
+struct Responder {
+    id: NodeId,
+    /// The record that it has of the member with this node's id.
+    record_of_this_node: Option<NodeInfo>,
 }
 
-impl Search {
-    async fn check(&self, known: &[NodeInfo], settings: &Settings) -> Result<(), String> {
-        let (name, seeds) = (&self.last.name, &settings.seeds);
-        let members = known.iter().take(ASKED_MAX).chain([&self.last]).flat_map(addresses);
-        let asked: BTreeSet<String> = members.chain(seeds.iter().cloned()).collect();
-        let mut answers = self.ask_all(asked.clone()).await;
-        // The original may have moved since the copy was made.
-        let told = answers.values().filter_map(|answer| answer.record.as_ref()).flat_map(addresses);
-        let further = told.filter(|address| !asked.contains(address)).collect();
-        answers.extend(self.ask_all(further).await);
-        if let Some((address, _)) = answers.iter().find(|(_, answer)| answer.from == self.last.id) {
+impl SearchForOriginal {
+    /// Fails with a message for the operator if the directory is a copy, or seems to be one. `known` are the members'
+    /// records in the directory.
+    async fn run(&self, known: &[NodeInfo], settings: &Settings) -> Result<(), String> {
+        let name = &self.last_record.name;
+        let seeds = &settings.seeds;
+        let responders = self.find_responders(known, seeds).await;
+
+        let original = responders.iter().find(|(_, responder)| responder.id == self.last_record.id);
+        if let Some((address, _)) = original {
             return Err(format!(
                 "the data directory is a copy of the directory of {name}, which is running at {address}"
             ));
         }
-        // The original may only be stopped. But a member that has moved has a seed in its cluster, and copies have each other.
-        let is_of_cluster =
-            |seed: &String| answers.contains_key(seed) || known.iter().any(|info| info.peer_addr == *seed);
-        let has_other_seeds = !seeds.is_empty() && !seeds.iter().any(is_of_cluster);
-        if self.has_moved && has_other_seeds && (!answers.is_empty() || *name != settings.name) {
+
+        // The original may only be stopped, so the seeds are the remaining evidence. A member that has moved has a seed
+        // in its cluster, whereas copies have each other as seeds.
+        let leads_to_cluster =
+            |seed: &String| responders.contains_key(seed) || known.iter().any(|info| info.peer_addr == *seed);
+        let has_only_foreign_seeds = !seeds.is_empty() && !seeds.iter().any(leads_to_cluster);
+        let is_cluster_running = !responders.is_empty();
+        let is_renamed = *name != settings.name;
+
+        let has_moved_elsewhere = self.has_moved && has_only_foreign_seeds;
+        if has_moved_elsewhere && (is_cluster_running || is_renamed) {
             return Err(format!(
                 "the data directory seems to be a copy: it belongs to {name} at {}, and no seed leads to its cluster. \
                  If {name} has moved here, add its old address to the seeds",
-                self.last.peer_addr
+                self.last_record.peer_addr
             ));
         }
         Ok(())
     }
 
-    async fn ask_all(&self, addresses: BTreeSet<String>) -> BTreeMap<String, Answer> {
-        let asked: JoinSet<_> = addresses.into_iter().map(|address| self.clone().ask(address)).collect();
-        asked.join_all().await.into_iter().flatten().collect()
+    /// Asks some members, this node's last address and the seeds. Returns the nodes that respond, by address.
+    async fn find_responders(&self, known: &[NodeInfo], seeds: &[String]) -> BTreeMap<String, Responder> {
+        let mut asked: BTreeSet<String> = known.iter().take(ASKED_MAX).flat_map(addresses_of).collect();
+        asked.extend(addresses_of(&self.last_record));
+        asked.extend(seeds.iter().cloned());
+        let mut responders = self.ask_all(asked.clone()).await;
+
+        // The original may have moved since the copy was made. The members then know its new address.
+        let records = responders.values().filter_map(|responder| responder.record_of_this_node.as_ref());
+        let new_addresses = records.flat_map(addresses_of).filter(|address| !asked.contains(address)).collect();
+        responders.extend(self.ask_all(new_addresses).await);
+        responders
     }
 
-    async fn ask(self, address: String) -> Option<(String, Answer)> {
-        // A member that asks to join is told the records of all. Without a name, a node that is none is not admitted.
-        let nameless = NodeInfo { name: String::new(), ..self.last.clone() };
+    async fn ask_all(&self, addresses: BTreeSet<String>) -> BTreeMap<String, Responder> {
+        let requests: JoinSet<_> = addresses.into_iter().map(|address| self.clone().ask(address)).collect();
+        requests.join_all().await.into_iter().flatten().collect()
+    }
+
+    /// Asks the node at one address for its record of this node. `None` if no node responds there.
+    async fn ask(self, address: String) -> Option<(String, Responder)> {
+        // A request to join serves as the query, because a node that is already a member gets the records of all
+        // members in response. If it is not a member, the empty name keeps it from being admitted.
+        let nameless = NodeInfo { name: String::new(), ..self.last_record.clone() };
         let join = Message::Join(Box::new(nameless), ClusterVersion::HIGHEST);
         let payload = MembershipMessage::encode_with_report(&self.network, None, &join);
-        let question = MembershipMessage::frame_request(&payload);
+        let request = MembershipMessage::frame_request(&payload);
+
         let control = Control::new(&self.network);
-        for socket in self.sockets(&address).await?.into_iter().filter(|socket| !is_own(*socket, self.bound)) {
-            if let Ok((from, answer)) = control.call_address(&socket.to_string(), question.clone(), ANSWER_LIMIT).await
-            {
-                let record = match MembershipMessage::read_response(&self.network, from, &answer) {
-                    Some(Message::Admitted(admission)) => {
-                        admission.members.into_iter().find(|info| info.id == self.last.id)
-                    }
-                    _ => None,
-                };
-                return Some((address, Answer { from, record }));
+        for socket in self.resolve(&address).await? {
+            if is_own_socket(socket, self.bound) {
+                continue;
             }
+            let called = control.call_address(&socket.to_string(), request.clone(), REQUEST_TIMEOUT).await;
+            let Ok((id, response)) = called else { continue };
+
+            let record_of_this_node = match MembershipMessage::read_response(&self.network, id, &response) {
+                Some(Message::Admitted(admission)) => {
+                    admission.members.into_iter().find(|info| info.id == self.last_record.id)
+                }
+                _ => None,
+            };
+            return Some((address, Responder { id, record_of_this_node }));
         }
         None
     }
 
-    /// A pod that restarts looks up no name: the resolver would keep an outdated answer for all nodes.
-    async fn sockets(&self, address: &str) -> Option<Vec<SocketAddr>> {
+    /// Returns the socket addresses for an address, which may be a host name.
+    async fn resolve(&self, address: &str) -> Option<Vec<SocketAddr>> {
+        // A pod that restarts under its old name looks up no host names, because the resolver would cache an outdated
+        // result for all nodes.
         if !self.has_moved {
-            return Some(vec![address.parse().ok()?]);
+            let socket = address.parse().ok()?;
+            return Some(vec![socket]);
         }
-        Some(timeout(ANSWER_LIMIT, tokio::net::lookup_host(address)).await.ok()?.ok()?.collect())
+
+        match timeout(REQUEST_TIMEOUT, tokio::net::lookup_host(address)).await {
+            Ok(Ok(sockets)) => Some(sockets.collect()),
+            _ => None,
+        }
     }
 }
 
-fn addresses(info: &NodeInfo) -> impl Iterator<Item = String> + use<> {
-    info.peer_socket.map(|socket| socket.to_string()).into_iter().chain([info.peer_addr.clone()])
+/// The addresses in a member's record: its socket address, if it has announced one, and its advertised address.
+fn addresses_of(info: &NodeInfo) -> Vec<String> {
+    match info.peer_socket {
+        Some(socket) => vec![socket.to_string(), info.peer_addr.clone()],
+        None => vec![info.peer_addr.clone()],
+    }
 }
 
-/// Whether a socket address leads to this process. Only an address of this machine can be bound.
-fn is_own(socket: SocketAddr, bound: SocketAddr) -> bool {
-    socket == bound
-        || socket.port() == bound.port() && bound.ip().is_unspecified() && UdpSocket::bind((socket.ip(), 0)).is_ok()
+/// Whether a socket address leads to this process, whose peer port is bound to `bound`.
+fn is_own_socket(socket: SocketAddr, bound: SocketAddr) -> bool {
+    if socket == bound {
+        return true;
+    }
+
+    // A port that is bound to all interfaces is reached at any IP address of this machine. Binding a socket tests for
+    // such an address, because it fails for all others.
+    let listens_on_all_interfaces = socket.port() == bound.port() && bound.ip().is_unspecified();
+    listens_on_all_interfaces && UdpSocket::bind((socket.ip(), 0)).is_ok()
 }

@@ -1,7 +1,14 @@
-//! What a node reads from files that may change while it runs: the cluster's secret, the node's certificate, and an
-//! operator's access token.
+//! The credentials that a node reads from files: the cluster secret, the node's certificate, and an operator's admin
+//! token.
+//!
+//! The files are first read when the node starts. An operator may replace them while it runs, so each is held as a
+//! [`Followed`], which reads it again when it changes. [`Credentials::follow`] then passes the new values on.
+//!
+//! The file of the cluster secret can hold several secrets, so that they can be rotated. A node uses the first one, and
+//! accepts all of them. They authenticate connections between nodes, and the node derives access tokens and the
+//! protection of `Rondo-Context` values from them.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use rondo_config::{AccessToken, ClusterSecret, Settings};
@@ -15,10 +22,12 @@ use crate::error::ServerError;
 use crate::lifecycle::start::Server;
 use crate::service::SharedServices;
 
-/// The files of the secrets and of the certificate for other nodes.
+/// The credential files that the settings name.
 pub(crate) struct Credentials {
     secret: Option<Arc<Followed<ClusterSecret>>>,
+    /// The operator's tokens. Their file has the same format as the cluster secret's.
     admin_token: Option<Arc<Followed<ClusterSecret>>>,
+    /// The certificates for connections to other nodes.
     tls: Option<PeerTls>,
 }
 
@@ -32,73 +41,104 @@ impl Server {
 impl Credentials {
     /// Reads the files that the settings name.
     pub(crate) fn load(settings: &Settings) -> Result<Self, ServerError> {
-        let secret = |what, file: &Option<PathBuf>| {
-            let load = |file: &Path| Followed::load(what, [file], |[file]| ClusterSecret::read(file));
-            file.as_deref().map(load).transpose()
-        };
-        let tls = settings.peer_certificate().map(|[certificate, key, authority]| {
-            let certificates = rondo_tls::for_peers(certificate, key, authority)?;
-            Ok::<_, ServerError>(PeerTls { certificates, is_optional: settings.peer_tls_optional })
-        });
-        Ok(Self {
-            secret: secret("cluster secret", &settings.cluster_secret_file)?,
-            admin_token: secret("admin token", &settings.admin_token_file)?,
-            tls: tls.transpose()?,
-        })
+        // An error in a secret is reported before one in the certificates.
+        let tls = load_peer_tls(settings);
+        let secret = load_secret("cluster secret", settings.cluster_secret_file.as_deref())?;
+        let admin_token = load_secret("admin token", settings.admin_token_file.as_deref())?;
+        Ok(Self { secret, admin_token, tls: tls? })
     }
 
     /// The identity with which the node connects to others.
     pub(crate) fn identity(&self, node: NodeId) -> Identity {
         let wire = WireVersions { highest: rondo_host::highest_version().0, ..WireVersions::KNOWN };
-        Identity::new(node, self.derived(Secret::new)).with_wire(wire).with_tls(self.tls.clone())
+        Identity::new(node, self.peer_secrets()).with_wire(wire).with_tls(self.tls.clone())
     }
 
-    /// The access tokens that the cluster's secrets stand for, and those of the operator's file. Without a secret there are
-    /// none: anyone could make them.
+    /// The secrets that this node accepts from other nodes. It proves the first one itself. Nodes without a secret use
+    /// the empty one.
+    fn peer_secrets(&self) -> Vec<Secret> {
+        match &self.secret {
+            Some(file) => file.current().all().map(Secret::new).collect(),
+            None => vec![Secret::new(b"")],
+        }
+    }
+
+    /// The access tokens that come from files: one derived from each cluster secret, and the operator's admin tokens.
     pub(crate) fn access_tokens(&self) -> Vec<FileToken> {
-        let of_secrets = self.secret.iter().flat_map(|file| file.current().spellings());
-        let of_secrets = of_secrets.map(|secret| FileToken::OfSecret(AccessToken::of_secret(&secret)));
-        let current = self.admin_token.as_ref().map(|file| file.current());
-        let given = current.iter().flat_map(|file| file.all()).map(|text| {
-            FileToken::Given(AccessToken::given(std::str::from_utf8(text).expect("invariant: a secret is text")))
-        });
-        of_secrets.chain(given).collect()
+        let mut tokens = Vec::new();
+
+        // No token is derived from the empty secret, because anyone could compute it.
+        if let Some(file) = &self.secret {
+            // The spellings include the variants of a secret that an editor may have saved on other nodes.
+            for secret in file.current().spellings() {
+                tokens.push(FileToken::OfSecret(AccessToken::of_secret(&secret)));
+            }
+        }
+
+        if let Some(file) = &self.admin_token {
+            for bytes in file.current().all() {
+                let text = std::str::from_utf8(bytes).expect("invariant: a secret is text");
+                tokens.push(FileToken::Given(AccessToken::given(text)));
+            }
+        }
+        tokens
     }
 
-    /// Makes context tokens with the first secret, and accepts those of all secrets.
+    /// Returns the codec for `Rondo-Context` values. It encodes with the first secret, and accepts all secrets.
     pub(crate) fn context_tokens(&self, cluster: u128) -> Option<Arc<ContextTokens>> {
-        let secrets = self.secret.as_ref().map_or_else(|| vec![Vec::new()], |file| file.current().spellings());
-        let each = secrets.iter().map(|secret| ContextTokens::new(secret, cluster));
-        each.rev().reduce(|later, earlier| earlier.accepting(later)).map(Arc::new)
+        let secrets = match &self.secret {
+            Some(file) => file.current().spellings(),
+            None => vec![Vec::new()],
+        };
+
+        // Starting from the last secret, each codec is made to accept the ones after it.
+        let codecs = secrets.iter().map(|secret| ContextTokens::new(secret, cluster));
+        let combined = codecs.rev().reduce(|later, earlier| earlier.accepting(later));
+        combined.map(Arc::new)
     }
 
-    /// Follows changes of the files for as long as the process lives.
+    /// Watches the files for as long as the process lives, and puts their new contents into force.
     pub(crate) fn follow(self: &Arc<Self>, identity: &Arc<Identity>, shared: &Arc<SharedServices>) {
         if let Some(tls) = &self.tls {
             rondo_host::spawn(tls.certificates.clone().follow(|| ()));
         }
+
         if let Some(file) = &self.admin_token {
-            let (this, shared) = (self.clone(), shared.clone());
-            rondo_host::spawn(file.clone().follow(move || shared.access.tokens.follow_files(&this.access_tokens())));
+            let credentials = self.clone();
+            let shared = shared.clone();
+            let on_change = move || shared.access.tokens.follow_files(&credentials.access_tokens());
+            rondo_host::spawn(file.clone().follow(on_change));
         }
+
         if let Some(file) = &self.secret {
-            let (this, identity, shared) = (self.clone(), identity.clone(), shared.clone());
-            rondo_host::spawn(file.clone().follow(move || {
-                identity.set_secrets(this.derived(Secret::new));
-                shared.access.tokens.follow_files(&this.access_tokens());
-                if let Some(cluster) = identity.cluster() {
-                    shared.tokens.store(this.context_tokens(cluster));
-                }
-            }));
+            let credentials = self.clone();
+            let identity = identity.clone();
+            let shared = shared.clone();
+            let on_change = move || credentials.apply_new_secrets(&identity, &shared);
+            rondo_host::spawn(file.clone().follow(on_change));
         }
     }
 
-    /// Derives something from each secret that the nodes accept, first from the one that they prove. Nodes without a
-    /// secret use the empty one.
-    fn derived<T>(&self, derive: impl Fn(&[u8]) -> T) -> Vec<T> {
-        match &self.secret {
-            Some(file) => file.current().all().map(derive).collect(),
-            None => vec![derive(b"")],
+    /// Replaces everything that is derived from the cluster secrets.
+    fn apply_new_secrets(&self, identity: &Identity, shared: &SharedServices) {
+        identity.set_secrets(self.peer_secrets());
+        shared.access.tokens.follow_files(&self.access_tokens());
+        if let Some(cluster) = identity.cluster() {
+            shared.tokens.store(self.context_tokens(cluster));
         }
     }
+}
+
+/// Reads a file of secrets, if the settings name one. `what` names the file in messages.
+fn load_secret(what: &'static str, file: Option<&Path>) -> Result<Option<Arc<Followed<ClusterSecret>>>, ServerError> {
+    let Some(file) = file else { return Ok(None) };
+    let secret = Followed::load(what, [file], |[file]| ClusterSecret::read(file))?;
+    Ok(Some(secret))
+}
+
+/// Reads the certificates for other nodes. `None` if this node does not use TLS with them.
+fn load_peer_tls(settings: &Settings) -> Result<Option<PeerTls>, ServerError> {
+    let Some([certificate, key, authority]) = settings.peer_certificate() else { return Ok(None) };
+    let certificates = rondo_tls::for_peers(certificate, key, authority)?;
+    Ok(Some(PeerTls { certificates, is_optional: settings.peer_tls_optional }))
 }

@@ -1,5 +1,12 @@
-//! Asks the other nodes what they remember of this node's disk (docs/decisions/0004-storage-instances.md): before it
-//! serves, and absent ones as soon as they are back.
+//! Asks the other members what they remember of this node's disk, and fetches the writes that the disk may lack.
+//!
+//! Nothing in a data directory shows that it is an old copy, so only other nodes can tell
+//! (docs/decisions/0004-storage-instances.md). Each keeps a [`DiskRecord`] of this node: the last state that this node
+//! reported of its disk, and the writes that it may have acknowledged without having reported them as durable. A record
+//! is fetched in pages.
+//!
+//! `join.rs` asks all members before this node serves. The members that do not respond then are asked when they are
+//! back.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,8 +25,9 @@ use crate::control::PeerControl;
 use crate::control::messages::DiskRecordMessage;
 use crate::membership::Membership;
 
-/// How long a starting node waits for the answers of all other members, and for the first answer.
+/// How long a starting node waits for all other members, if at least one has responded.
 const WAIT_FOR_ALL: Duration = Duration::from_secs(2);
+/// How long it waits if no member has responded.
 const WAIT_FOR_ANY: Duration = Duration::from_secs(5);
 /// Pause before a silent node is asked again. It may be starting too.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -27,6 +35,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const FETCH_MAX: Duration = Duration::from_secs(5);
 /// How often it checks whether an absent member is back.
 const ABSENT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The token at which the first page of a record begins.
+const FIRST_PAGE: Token = Token(0);
 
 /// Asks the other nodes, and fetches the writes that this disk lacks.
 #[derive(Clone)]
@@ -41,81 +52,110 @@ impl DiskRecords {
         Self { store: store.clone(), peers: peers.clone(), membership: membership.clone() }
     }
 
-    /// Asks every other member for its first page. Does not wait long for the last ones.
-    pub(crate) async fn ask(&self) -> BTreeMap<NodeId, DiskRecord> {
-        let (began, mut answers) = (Instant::now(), BTreeMap::new());
+    /// Asks every other member for the first page of its record, and returns the pages that arrive in time. The wait is
+    /// short, because a dead member must not keep this node from starting.
+    pub(crate) async fn ask_all_members(&self) -> BTreeMap<NodeId, DiskRecord> {
+        let began = Instant::now();
+        let mut records = BTreeMap::new();
         loop {
-            let silent = self.others(|node| !answers.contains_key(&node));
-            let mut asked: JoinSet<_> =
-                silent.into_iter().map(|node| rondo_host::task(self.clone().ask_one(node))).collect();
-            while let Ok(Some(answer)) = timeout_at(began + patience(&answers), asked.join_next()).await {
-                answers.extend(answer.ok().flatten());
+            let mut requests = JoinSet::new();
+            for node in self.other_members(|node| !records.contains_key(&node)) {
+                requests.spawn(rondo_host::task(self.clone().ask_member(node)));
             }
-            let has_all = self.others(|node| !answers.contains_key(&node)).is_empty();
-            if has_all || began.elapsed() >= patience(&answers) {
-                return answers;
+
+            // This ends when all requests have ended, or the time is up.
+            while let Ok(Some(response)) = timeout_at(began + wait_max(&records), requests.join_next()).await {
+                if let Ok(Some((node, record))) = response {
+                    records.insert(node, record);
+                }
+            }
+
+            let have_all_responded = self.other_members(|node| !records.contains_key(&node)).is_empty();
+            if have_all_responded || began.elapsed() >= wait_max(&records) {
+                return records;
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
-    async fn ask_one(self, node: NodeId) -> Option<(NodeId, DiskRecord)> {
-        Some((node, self.peers.send::<DiskRecordMessage>(node, &Token(0)).await?))
+    /// Returns the member with the first page of its record, or `None` if it does not respond.
+    async fn ask_member(self, node: NodeId) -> Option<(NodeId, DiskRecord)> {
+        let first_page = self.peers.send::<DiskRecordMessage>(node, &FIRST_PAGE).await?;
+        Some((node, first_page))
     }
 
-    /// Merges the writes that this disk may lack according to these answers.
-    pub(crate) async fn merge_missing(&self, remembered: BTreeMap<NodeId, DiskRecord>) {
-        let taking = remembered.into_iter().map(|(node, first)| self.clone().fetch_all(node, first));
-        let all = taking.map(rondo_host::task).collect::<JoinSet<_>>().join_all();
-        if timeout(FETCH_MAX, all).await.is_err() {
+    /// Merges the writes that this disk may lack, given the first page of each member's record.
+    pub(crate) async fn merge_missing_writes(&self, first_pages: BTreeMap<NodeId, DiskRecord>) {
+        let mut merges = JoinSet::new();
+        for (node, first_page) in first_pages {
+            merges.spawn(rondo_host::task(self.clone().merge_all_pages(node, first_page)));
+        }
+
+        if timeout(FETCH_MAX, merges.join_all()).await.is_err() {
             tracing::warn!("some of the last writes before this start have not been fetched from the other nodes yet");
         }
     }
 
-    /// Fetches and merges the pages of one node. If that fails, [`ask_absent_members`](Self::ask_absent_members) asks
-    /// again.
-    async fn fetch_all(self, node: NodeId, first: DiskRecord) -> Option<()> {
-        let mut page = first;
+    /// Fetches and merges all pages of one member's record, and notes that this member has reported everything.
+    ///
+    /// Returns `None` if a step fails. [`ask_absent_members`](Self::ask_absent_members) then asks the member again.
+    async fn merge_all_pages(self, node: NodeId, first_page: DiskRecord) -> Option<()> {
+        let mut page = first_page;
         loop {
-            page.rows.iter().for_each(|_| reached("last writes fetched again"));
-            merge::merge_rows(&self.store, page.rows, Sender::Any, Durability::Fsync).await?;
-            match page.next {
-                Some(next) => page = self.peers.send::<DiskRecordMessage>(node, &next).await?,
-                None => break,
+            for _ in &page.rows {
+                reached("last writes fetched again");
             }
+            merge::merge_rows(&self.store, page.rows, Sender::Any, Durability::Fsync).await?;
+
+            let Some(next) = page.next else { break };
+            page = self.peers.send::<DiskRecordMessage>(node, &next).await?;
         }
-        // Lost votes are noted first. Once the directory admits that it was an old copy, the next start trusts it.
-        if self.store.directory().is_some_and(|directory| directory.starts() != self.store.peer_disks().starts()) {
+
+        // If a record has shown that the disk is an old copy, the history of starts in memory is ahead of the one in
+        // the directory. The possible loss of votes must be stored first: once the directory has the corrected history,
+        // the next start trusts it.
+        let is_old_copy =
+            self.store.directory().is_some_and(|directory| directory.starts() != self.store.peer_disks().starts());
+        if is_old_copy {
             self.membership.distrust_disk().await.ok()?;
         }
+
         let noted = spawn_blocking(move || self.store.peer_disks().note_all_reported(node)).await.ok()?;
-        noted.inspect_err(|error| tracing::warn!(%error, %node, "could not store a peer's record of this disk")).ok()
+        if let Err(error) = noted {
+            tracing::warn!(%error, %node, "could not store a peer's record of this disk");
+            return None;
+        }
+        Some(())
     }
 
     /// Asks members that come back and new members, for as long as the process lives.
     pub(crate) async fn ask_absent_members(self) {
         loop {
             tokio::time::sleep(ABSENT_INTERVAL).await;
-            for node in
-                self.others(|node| self.membership.now().is_up(node) && !self.store.peer_disks().has_reported_all(node))
-            {
-                if let Some((_, remembered)) = self.clone().ask_one(node).await {
-                    self.store
-                        .peer_disks()
-                        .on_report(node, &DiskReport { sender: None, receiver: remembered.reported });
-                    self.clone().fetch_all(node, remembered).await;
-                }
+
+            for node in self.other_members(|node| self.is_up_and_has_not_reported(node)) {
+                let Some((_, first_page)) = self.clone().ask_member(node).await else { continue };
+
+                let report = DiskReport { sender: None, receiver: first_page.reported };
+                self.store.peer_disks().on_report(node, &report);
+                self.clone().merge_all_pages(node, first_page).await;
             }
         }
     }
 
-    fn others(&self, wanted: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
-        let (members, this) = (self.membership.now().members.clone(), self.peers.network.identity().node());
-        let others = members.iter().filter(|member| member.id != this && wanted(member.id));
-        others.map(|member| member.id).collect()
+    fn is_up_and_has_not_reported(&self, node: NodeId) -> bool {
+        self.membership.now().is_up(node) && !self.store.peer_disks().has_reported_all(node)
+    }
+
+    /// The other members for which `is_wanted` holds.
+    fn other_members(&self, is_wanted: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
+        let members = self.membership.now().members.clone();
+        let this = self.peers.network.identity().node();
+        members.iter().map(|member| member.id).filter(|&id| id != this && is_wanted(id)).collect()
     }
 }
 
-fn patience(answers: &BTreeMap<NodeId, DiskRecord>) -> Duration {
-    if answers.is_empty() { WAIT_FOR_ANY } else { WAIT_FOR_ALL }
+/// How long a starting node waits in total, given the records that it has so far.
+fn wait_max(records: &BTreeMap<NodeId, DiskRecord>) -> Duration {
+    if records.is_empty() { WAIT_FOR_ANY } else { WAIT_FOR_ALL }
 }

@@ -1,4 +1,8 @@
 //! The ways in which a node's process ends.
+//!
+//! For an ordinary stop, the binary calls [`Server::drain`], ends the worker threads, and calls [`Server::close`]. If
+//! [`Server::join`] reports that the node was removed or that its disk is an old copy, the binary instead replaces the
+//! process by a new one on the same ports.
 
 use crate::error::ServerError;
 use crate::lifecycle::reexec::reexec;
@@ -9,23 +13,25 @@ impl Server {
     /// Replaces this process by one that joins the cluster as a new node. Returns only if that fails.
     pub fn begin_again(&self) -> ServerError {
         tracing::warn!("this node was removed from its cluster: restarting as a new node");
-        let (client, peer) = self.bound;
-        ServerError::Removed(reexec(client, peer))
+        ServerError::Removed(reexec(self.bound.client, self.bound.peer))
     }
 
     /// Replaces this process by one that knows that its disk is an old copy. Returns only if that fails.
     pub fn start_again(&self) -> ServerError {
         tracing::warn!("the members remember a later start of this node, so its disk is an old copy: restarting");
-        let (client, peer) = self.bound;
-        ServerError::System(reexec(client, peer))
+        ServerError::System(reexec(self.bound.client, self.bound.peer))
     }
 
-    /// Reports this node as draining. The peer port must stay open until this has ended, because the next evaluator of a key
-    /// asks there whether this node has finished its conditional writes.
+    /// Reports this node as draining. The returned future hands this node's conditional writes over to other nodes, and
+    /// then announces the shutdown.
+    ///
+    /// The peer port must stay open until the future has finished. The node that evaluates a key's conditional writes
+    /// next asks on that port whether this node has finished its own.
     pub fn drain(&self) -> impl Future<Output = ()> + Send + use<> {
         self.ready.send_replace(Readiness::Draining);
 
-        let (evaluators, network) = (self.evaluators.clone(), self.network.clone());
+        let evaluators = self.evaluators.clone();
+        let network = self.network.clone();
         async move {
             evaluators.hand_over().await;
             network.announce_shutdown();

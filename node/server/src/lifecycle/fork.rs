@@ -1,4 +1,7 @@
-//! `rondo fork`: makes copies of data directories a cluster of their own.
+//! `rondo fork`, which turns copies of a cluster's data directories into a separate cluster.
+//!
+//! A copy still has the cluster id and the member addresses of the original, so a node that started on it would contact
+//! the original cluster. The operator therefore runs [`fork`] on each copy first, with the same name for all of them.
 
 use std::error::Error;
 use std::path::Path;
@@ -13,39 +16,59 @@ use crate::membership::files::{BOOTSTRAP_FILE, MEMBERS, read_bootstrap};
 /// The address of a member that has not started since the fork. No connection to port 0 succeeds.
 pub(crate) const NOWHERE: &str = "127.0.0.1:0";
 
-/// Binds a directory that no node uses to another cluster, and removes the addresses of the members. Returns the cluster's id.
+/// Binds a directory that no node uses to another cluster, and removes the members' addresses. Returns the id of the
+/// new cluster.
 ///
-/// The id depends only on the founding and on `name`. So copies on different machines get the same, and a call can be repeated.
+/// The id depends only on the bootstrap record and on `name`. So copies on different machines get the same id, and a
+/// call can be repeated.
 pub fn fork(name: &str, path: &Path) -> Result<u128, Box<dyn Error>> {
-    let no_member = || format!("{} is not the data directory of a member", path.display()).into();
+    let not_a_member = || format!("{} is not the data directory of a member", path.display()).into();
     if !path.join(BOOTSTRAP_FILE).exists() {
-        return Err(no_member());
+        return Err(not_a_member());
     }
+
+    // The folder in which a node has set aside the data of an ended membership has no `FORMAT` file.
     if !path.join("FORMAT").exists() {
         let path = path.display();
-        return Err(
-            format!("{path} was set aside, and no node can start on it: use `rondo restore --disks {path}`").into()
-        );
+        let message = format!("{path} was set aside, and no node can start on it: use `rondo restore --disks {path}`");
+        return Err(message.into());
     }
+
     let directory = DataDirectory::open(path)?;
-    let BootstrapState::Formed(mut bootstrap_record) = read_bootstrap(&directory)? else { return Err(no_member()) };
-    let cluster = xxh3_128(&[&bootstrap_record.proposer.0.to_le_bytes(), name.as_bytes()].concat());
-    if bootstrap_record.cluster == cluster {
+    let BootstrapState::Formed(mut bootstrap_record) = read_bootstrap(&directory)? else { return Err(not_a_member()) };
+
+    let proposer = bootstrap_record.proposer.0.to_le_bytes();
+    let cluster = xxh3_128(&[&proposer, name.as_bytes()].concat());
+    let is_already_forked = bootstrap_record.cluster == cluster;
+    if is_already_forked {
         return Ok(cluster);
     }
-    // From the first of these writes to the last, the files name different clusters, and no node starts with them.
+
+    // From this write until the last one, the directory and its bootstrap record name different clusters. So no node
+    // starts on a fork that was cut short.
     directory.rebind(cluster)?;
+
     let mut members: Vec<NodeInfo> = directory.get_record(MEMBERS)?.unwrap_or_default();
-    for info in members.iter_mut().chain(&mut bootstrap_record.members) {
-        (info.peer_addr, info.client_addr, info.peer_socket) = (NOWHERE.into(), NOWHERE.into(), None);
-    }
+    remove_addresses(&mut members);
     directory.put_record(MEMBERS, &members)?;
     directory.put_record(SEEDS_FILE, &Vec::<String>::new())?;
-    // The backups of the original are none of the fork.
-    if path.join(backup::FILE).exists() {
-        std::fs::remove_file(path.join(backup::FILE))?;
+
+    // The backups of the original cluster are not backups of the fork.
+    let backup_file = path.join(backup::FILE);
+    if backup_file.exists() {
+        std::fs::remove_file(backup_file)?;
     }
+
+    remove_addresses(&mut bootstrap_record.members);
     bootstrap_record.cluster = cluster;
     directory.put_record(BOOTSTRAP_FILE, &BootstrapState::Formed(bootstrap_record))?;
     Ok(cluster)
+}
+
+fn remove_addresses(members: &mut [NodeInfo]) {
+    for member in members {
+        member.peer_addr = NOWHERE.into();
+        member.client_addr = NOWHERE.into();
+        member.peer_socket = None;
+    }
 }

@@ -1,6 +1,6 @@
-//! How a node that starts presents itself to the others, according to its settings.
+//! Derives from the settings how a starting node presents itself to the others: its own record, and whether and when it
+//! may bootstrap a cluster. The results configure the membership task.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use rondo_config::Settings;
@@ -8,30 +8,37 @@ use rondo_gossip::NodeInfo;
 use rondo_gossip::bootstrap::BootstrapOptions;
 use rondo_storage::store::DataDirectory;
 
-pub(super) fn bootstrap_record(settings: &Settings) -> Option<BootstrapOptions> {
-    let (partitions, n) = (settings.partitions, settings.n);
-    settings.bootstrap_expect.map(|expect| BootstrapOptions { expect, partitions, n })
+use crate::lifecycle::premises::BoundAddresses;
+
+/// See [`invitation_wait`].
+const INVITATION_WAIT: Duration = Duration::from_secs(2);
+
+/// The cluster that this node is configured to bootstrap. `None` if it only joins an existing one.
+pub(super) fn bootstrap_options(settings: &Settings) -> Option<BootstrapOptions> {
+    let expect = settings.bootstrap_expect?;
+    Some(BootstrapOptions { expect, partitions: settings.partitions, n: settings.n })
 }
 
-/// A single founder may be a member that has lost its directory, unless its port is new. The other members then invite it.
-pub(super) fn listening(settings: &Settings) -> Duration {
-    let may_be_member = settings.bootstrap_expect == Some(1) && settings.peer_addr.port() != 0;
-    Duration::from_secs(if may_be_member { 2 } else { 0 })
+/// How long this node waits for an invitation from an existing cluster before it bootstraps a new one.
+///
+/// A node that is configured to bootstrap alone may be a member that has lost its data directory. The other members
+/// then send invitations to its address. With port 0 the address is new, so none can arrive.
+pub(super) fn invitation_wait(settings: &Settings) -> Duration {
+    let bootstraps_alone = settings.bootstrap_expect == Some(1);
+    let has_fixed_port = settings.peer_addr.port() != 0;
+    if bootstraps_alone && has_fixed_port { INVITATION_WAIT } else { Duration::ZERO }
 }
 
-pub(super) fn own_record(
-    settings: &Settings,
-    directory: &DataDirectory,
-    (client, peer): (SocketAddr, SocketAddr),
-) -> NodeInfo {
+/// The record that gossip spreads about this node. The membership task fills in the fields that are empty or zero here.
+pub(super) fn own_record(settings: &Settings, directory: &DataDirectory, bound: BoundAddresses) -> NodeInfo {
     NodeInfo {
         id: directory.node(),
         name: settings.name.clone(),
         zone: rondo_ring::regions::full_zone(settings.region.as_deref(), &settings.zone),
         weight: settings.weight,
-        peer_addr: settings.advertised_peer(peer),
+        peer_addr: settings.advertised_peer(bound.peer),
         peer_socket: None,
-        client_addr: settings.advertised_client(client),
+        client_addr: settings.advertised_client(bound.client),
         version: env!("CARGO_PKG_VERSION").into(),
         incarnation: directory.starts().counter(),
         instance: 0,

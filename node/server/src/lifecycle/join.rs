@@ -1,6 +1,17 @@
-//! Joining: a node founds or finds its cluster, then checks its disk against what the other members remember.
+//! Takes a node that has started to the point where it is ready for clients.
+//!
+//! `Server::join` runs [`Joining::run`] as a task on every start, for new nodes and restarted members alike:
+//!
+//! 1. The node waits until the membership task has bootstrapped or found its cluster.
+//! 2. It asks the other members what they remember of its disk, to find out whether the disk is an old copy. It then
+//!    begins to serve requests.
+//! 3. It waits until the other members have connected to it.
+//! 4. It refills its *untrusted* partitions: those that may have lost writes, and whose reads do not count meanwhile.
+//! 5. It reports itself as ready.
+//!
+//! Throughout, the node's [`Readiness`] tells the operator what it is waiting for.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
@@ -8,11 +19,11 @@ use std::time::Duration;
 
 use rondo_coordinator::ConsistencyLevel;
 use rondo_coordinator::sites::site;
-use rondo_gossip::{BootstrapRecord, NodeInfo};
+use rondo_gossip::BootstrapRecord;
 use rondo_host::spawn_blocking;
 use rondo_peers::Network;
-use rondo_ring::{NodeId, View};
-use rondo_storage::store::{StartVerdict, Store, assess_start};
+use rondo_ring::{NodeId, PartitionCount, View};
+use rondo_storage::store::{DataDirectory, DiskRecord, StartHistory, StartVerdict, Store, assess_start};
 use rondo_text::counted;
 use tokio::sync::watch;
 
@@ -50,31 +61,275 @@ pub(crate) struct Joining {
 }
 
 impl Joining {
+    /// Runs for as long as the process lives, unless the node cannot join.
     pub(crate) async fn run(self, ready: Arc<watch::Sender<Readiness>>) -> Result<Infallible, ServerError> {
-        let bootstrap_record = self.formed(&ready).await?;
+        let bootstrap_record = self.wait_for_cluster(&ready).await?;
         self.network.identity().set_cluster(bootstrap_record.cluster);
         self.shared.tokens.store(self.credentials.context_tokens(bootstrap_record.cluster));
-        waiting(&ready, "the other members to confirm that its disk is up to date");
-        self.begin(&bootstrap_record).await?;
-        self.served().await;
-        self.reached(&ready).await;
+
+        set_waiting(&ready, "the other members to confirm that its disk is up to date");
+        self.check_disk_and_serve(&bootstrap_record).await?;
+        self.wait_for_view().await;
+
+        self.wait_until_reached(&ready).await;
         self.inherit_events(&bootstrap_record);
-        self.catch_up(&ready).await;
+
+        self.wait_for_first_refill(&ready).await;
         let ((), never) = tokio::join!(biased; self.become_ready(&ready), self.keep_refilling());
         never
     }
 
-    /// Reports this node as ready once it has its data, however long the copy takes, and meanwhile only if clients need it.
+    /// Waits until this node belongs to a cluster. Fails if the cluster refuses it.
+    async fn wait_for_cluster(&self, ready: &watch::Sender<Readiness>) -> Result<Arc<BootstrapRecord>, ServerError> {
+        let mut changes = self.shared.membership.changes();
+        loop {
+            changes.mark_unchanged();
+            let published = self.shared.membership.now();
+            if let Some(bootstrap_record) = &published.bootstrap_record {
+                return Ok(bootstrap_record.clone());
+            }
+
+            let has_tried_long_enough = self.clock.now() > REFUSED_AFTER;
+            if let Some(refusal) = self.refusal()
+                && has_tried_long_enough
+            {
+                return Err(refusal);
+            }
+
+            let waiting_for = self.wrong_port_advice().unwrap_or_else(|| published.waiting_for.clone());
+            set_waiting(ready, &waiting_for);
+            drop(published);
+
+            // This cannot fail, because the membership task lives as long as the process.
+            let _ = changes.changed().await;
+        }
+    }
+
+    /// Returns the error with which to end if every node that responded has refused this one. The node would otherwise
+    /// wait for ever.
+    fn refusal(&self) -> Option<ServerError> {
+        match self.peers.acceptance.lock().clone() {
+            Acceptance::Refused(refusal) => Some(refusal.into()),
+            _ => None,
+        }
+    }
+
+    /// Says what to change if a seed is not a peer port. The node keeps trying, because a proxy may respond in place of
+    /// a seed that has not started yet.
+    fn wrong_port_advice(&self) -> Option<String> {
+        let Acceptance::WrongPort(address) = self.peers.acceptance.lock().clone() else { return None };
+        Some(format!(
+            "a reachable seed: {address} responds to HTTP, but is not a peer port. Set --seeds to a node's peer address \
+             (port 7701 by default), not to its client address (port 7700)"
+        ))
+    }
+
+    /// Checks the disk against what the other members remember of it, and then lets the membership task begin to serve.
+    async fn check_disk_and_serve(&self, bootstrap_record: &BootstrapRecord) -> Result<(), ServerError> {
+        let directory = self.store.directory().expect("invariant: a server's store has a directory");
+        let disk_records = DiskRecords::new(&self.store, &self.peers, &self.shared.membership);
+        let records = disk_records.ask_all_members().await;
+
+        let other_members = self.shared.membership.now().members.len() - 1;
+        let has_no_response = records.is_empty() && other_members > 0;
+        if let Some(refusal) = self.refusal()
+            && has_no_response
+        {
+            return Err(refusal);
+        }
+
+        self.restores.check_names(&self.shared.membership.now().members);
+        let verdict = self.verdict_on_disk(directory, &records, other_members)?;
+
+        // The possible loss of votes is stored first. Once the store has recorded that the disk was an old copy, the
+        // next start can be confirmed, and would no longer notice that votes are missing.
+        if matches!(verdict, StartVerdict::Stale { .. }) {
+            self.shared.membership.distrust_disk().await?;
+        }
+
+        let starts = self.begin_store(directory, verdict, bootstrap_record.layout.partitions()).await?;
+        follow_replication(&self.store, &self.shared.buckets.factors());
+        disk_records.merge_missing_writes(records).await;
+        tracing::info!(cluster = %format_args!("{:032x}", bootstrap_record.cluster), ?verdict, "serving");
+
+        // The start is read from memory, because the directory's own record may still be waiting for the disk.
+        let start =
+            self.store.peer_disks().starts().last().expect("invariant: a store that has begun has counted its start");
+        self.shared.membership.serve(start, starts);
+
+        rondo_host::spawn(disk_records.ask_absent_members());
+        Ok(())
+    }
+
+    /// Decides whether the disk is up to date, from the `records` of those other members that have responded.
+    fn verdict_on_disk(
+        &self,
+        directory: &DataDirectory,
+        records: &BTreeMap<NodeId, DiskRecord>,
+        other_members: usize,
+    ) -> Result<StartVerdict, ServerError> {
+        let is_restored = directory.starts().has_served() && self.restores.has_new_label(directory)?;
+        let mut verdict = assess_start(&directory.starts(), records.values().map(|record| record.reported));
+
+        if is_restored {
+            tracing::warn!("the settings mark this disk as restored, so it joins no read quorum until it is refilled");
+            let reported = records.values().filter_map(|record| record.reported);
+            let highest_seen = reported.map(|disk| disk.start.counter).max().unwrap_or(0);
+            verdict = StartVerdict::Stale { highest_seen };
+        } else if verdict == StartVerdict::Confirmed && records.len() < other_members {
+            // A member that did not respond may hold later writes of this storage instance, and new dots of the same
+            // instance would cover them. An unconfirmed start takes a new instance.
+            verdict = StartVerdict::Unconfirmed;
+        }
+
+        Ok(successor::correct_verdict(directory, verdict)?)
+    }
+
+    /// Passes the verdict to the store, and records that the setting `restored` has been acted on. Returns the disk's
+    /// history of starts.
+    async fn begin_store(
+        &self,
+        directory: &Arc<DataDirectory>,
+        verdict: StartVerdict,
+        partitions: PartitionCount,
+    ) -> Result<StartHistory, ServerError> {
+        let store = self.store.clone();
+        let directory = directory.clone();
+        let restores = self.restores.clone();
+
+        let begun = spawn_blocking(move || {
+            store.begin(verdict, partitions)?;
+            restores.note_labels(&directory).map(|()| directory.starts())
+        });
+        Ok(begun.await.expect("invariant: the store does not panic")?)
+    }
+
+    /// Waits until the membership task has published a view, with which this node serves requests.
+    async fn wait_for_view(&self) {
+        let mut changes = self.shared.membership.changes();
+        while self.shared.membership.now().view.is_none() {
+            let _ = changes.changed().await;
+        }
+    }
+
+    /// Waits until the other members have connected to this node.
+    ///
+    /// Once this node is ready, the next one may be stopped, so the other members must know its address by then. If
+    /// some members that seem alive stay silent for [`REACHED_BY_ALL_MAX`], a majority is enough. Without a majority
+    /// this node could form no quorum, unless its site works by itself.
+    async fn wait_until_reached(&self, ready: &watch::Sender<Readiness>) {
+        let mut changes = self.shared.membership.changes();
+        let mut deadline = pin!(tokio::time::sleep(REACHED_BY_ALL_MAX));
+        loop {
+            changes.mark_unchanged();
+            let published = self.shared.membership.now().clone();
+            let silent: Vec<_> =
+                published.members.iter().filter(|member| published.out_of_reach.contains(&member.id)).collect();
+
+            // Half of the members, rounded down, are a majority together with this node.
+            let connected = published.members.len() - 1 - silent.len();
+            let has_majority = connected >= published.members.len() / 2;
+            let has_quorum = has_majority
+                || published.view.as_ref().is_some_and(|view| self.is_reached_by_site(view, &published.out_of_reach));
+            let expects_more = !deadline.is_elapsed() && silent.iter().any(|member| published.is_up(member.id));
+            if has_quorum && !expects_more {
+                return;
+            }
+
+            let names: Vec<_> = silent.iter().map(|member| &member.name[..]).collect();
+            set_waiting(ready, &format!("a connection from {}: a majority must reach this node", names.join(", ")));
+            tokio::select! {
+                biased;
+                _ = changes.changed() => {}
+                () = &mut deadline, if !deadline.is_elapsed() => {}
+            }
+        }
+    }
+
+    /// Whether most members of this node's site have reached it, and the site can serve without the other sites.
+    fn is_reached_by_site(&self, view: &View, silent: &BTreeSet<NodeId>) -> bool {
+        let topology = view.topology();
+        let own_site = site(topology, view.this());
+        let site_members = || topology.members().iter().filter(|member| site(topology, member.id) == own_site);
+
+        // This count includes the node itself. One that has met no other node knows too little about its own disk.
+        let reached = site_members().filter(|member| !silent.contains(&member.id)).count();
+        let has_met_another = reached > 1;
+        let has_majority = reached > site_members().count() / 2;
+        if !has_met_another || !has_majority {
+            return false;
+        }
+
+        // A region is meant to work by itself. A zone is treated as a data centre only if some bucket reads within it.
+        if view.region(view.this()).is_some() {
+            return true;
+        }
+        self.shared.buckets.by_quorums(view).keys().any(|bucket| bucket.r == ConsistencyLevel::LocalQuorum)
+    }
+
+    /// Fetches the events from before this node joined. Each start asks again, because no member may have responded
+    /// before.
+    fn inherit_events(&self, bootstrap_record: &BootstrapRecord) {
+        let this = self.shared.node;
+        let is_initial_member = bootstrap_record.layout.members().iter().any(|member| member.id == this);
+        if is_initial_member {
+            return;
+        }
+
+        let others =
+            self.shared.membership.now().members.iter().map(|member| member.id).filter(|&id| id != this).collect();
+        rondo_host::spawn(older_events::inherit(self.shared.history.clone(), self.peers.clone(), others));
+    }
+
+    /// Waits for the refill, up to [`CATCH_UP_MAX`]. If all nodes refill at once, as after a restore, their reads fail
+    /// until it has finished.
+    async fn wait_for_first_refill(&self, ready: &watch::Sender<Readiness>) {
+        let untrusted = self.store.recovery().untrusted().len();
+        if untrusted == 0 {
+            return;
+        }
+
+        let partitions = counted(untrusted, "partition", "partitions");
+        set_waiting(ready, &format!("the other replicas to refill {partitions} that may have lost writes"));
+        tokio::select! {
+            biased;
+            _ = tokio::time::timeout(CATCH_UP_MAX, self.refill()) => {}
+            () = self.wait_until_only_absent_regions_are_left() => {}
+        }
+    }
+
+    /// Returns once all partitions that are still untrusted are *partly trusted*: their refill waits only for replicas
+    /// in regions that do not respond.
+    async fn wait_until_only_absent_regions_are_left(&self) {
+        let recovery = self.store.recovery();
+        loop {
+            tokio::time::sleep(REFILL_INTERVAL).await;
+
+            let partly_trusted = recovery.partly_trusted().len();
+            let untrusted = recovery.untrusted().len();
+            if untrusted > 0 && untrusted <= partly_trusted {
+                return;
+            }
+        }
+    }
+
+    /// Reports this node as ready once it has its data, however long the copy takes. Until then it is ready only while
+    /// clients need it.
     async fn become_ready(&self, ready: &watch::Sender<Readiness>) {
-        let view = || self.shared.membership.now().view.clone();
-        while let Some(view) = view().filter(|view| rebuild::lacks_data(&self.store, view)) {
-            if rebuild::is_needed(&self.shared.reporter, &view).await {
+        loop {
+            let Some(view) = self.shared.membership.now().view.clone() else { break };
+            if !rebuild::lacks_data(&self.store, &view) {
+                break;
+            }
+
+            if rebuild::is_needed_by_clients(&self.shared.reporter, &view).await {
                 set_ready(ready);
             } else {
-                waiting(ready, "its data, which it is copying from the other replicas");
+                set_waiting(ready, "its data, which it is copying from the other replicas");
             }
             tokio::time::sleep(REFILL_INTERVAL).await;
         }
+
         set_ready(ready);
     }
 
@@ -86,205 +341,42 @@ impl Joining {
         }
     }
 
-    /// Fetches the events from before this node joined. Each start asks again, because no member may have answered before.
-    fn inherit_events(&self, bootstrap_record: &BootstrapRecord) {
-        let this = self.shared.node;
-        if bootstrap_record.layout.members().iter().all(|initial_member| initial_member.id != this) {
-            let others = self.shared.membership.now().members.iter().map(|m| m.id).filter(|&id| id != this).collect();
-            rondo_host::spawn(older_events::inherit(self.shared.history.clone(), self.peers.clone(), others));
-        }
-    }
-
-    /// Checks this start against what the other members remember, and then begins to serve.
-    async fn begin(&self, bootstrap_record: &BootstrapRecord) -> Result<(), ServerError> {
-        let directory = self.store.directory().expect("invariant: a server's store has a directory");
-        let disk_records = DiskRecords::new(&self.store, &self.peers, &self.shared.membership);
-        let records = disk_records.ask().await;
-        let others = self.shared.membership.now().members.len() - 1;
-        self.check_refused(records.is_empty() && others > 0)?;
-        self.restores.check_names(&self.shared.membership.now().members);
-        let is_restored = directory.starts().has_served() && self.restores.is_due(directory)?;
-        let verdict = match assess_start(&directory.starts(), records.values().map(|peer| peer.reported)) {
-            _ if is_restored => {
-                tracing::warn!(
-                    "the settings mark this disk as restored, so it joins no read quorum until it is refilled"
-                );
-                let seen = records.values().filter_map(|peer| peer.reported).map(|seen| seen.start.counter);
-                StartVerdict::Stale { highest_seen: seen.max().unwrap_or(0) }
-            }
-            // A member that did not answer may hold later writes of this instance, which new dots would cover.
-            StartVerdict::Confirmed if records.len() < others => StartVerdict::Unconfirmed,
-            verdict => verdict,
-        };
-        let verdict = successor::evaluate(directory, verdict)?;
-        if matches!(verdict, StartVerdict::Stale { .. }) {
-            // This comes first. Once the disk admits its loss, the next start can be confirmed.
-            self.shared.membership.distrust_disk().await?;
-        }
-        let (store, directory, partitions) =
-            (self.store.clone(), directory.clone(), bootstrap_record.layout.partitions());
-        let restores = self.restores.clone();
-        let begin = move || {
-            store.begin(verdict, partitions)?;
-            restores.note(&directory).map(|()| directory.starts())
-        };
-        let starts = spawn_blocking(begin).await.expect("invariant: the store does not panic")?;
-        follow_replication(&self.store, &self.shared.buckets.factors());
-        disk_records.merge_missing(records).await;
-        tracing::info!(cluster = %format_args!("{:032x}", bootstrap_record.cluster), ?verdict, "serving");
-        // This comes from memory, because the directory's own record may still be waiting for the disk.
-        let start =
-            self.store.peer_disks().starts().last().expect("invariant: a store that has begun has counted its start");
-        self.shared.membership.serve(start, starts);
-        rondo_host::spawn(disk_records.ask_absent_members());
-        Ok(())
-    }
-
-    /// Waits until the other members have connected to this node. Once it is ready, the next node may be stopped, so
-    /// the other members must know its address by then. If some that seem alive stay silent, a majority is enough.
-    /// Without a majority there is no quorum here, unless the site of this node works by itself.
-    async fn reached(&self, ready: &watch::Sender<Readiness>) {
-        let mut changes = self.shared.membership.changes();
-        let mut patience = pin!(tokio::time::sleep(REACHED_BY_ALL_MAX));
-        loop {
-            changes.mark_unchanged();
-            let published = self.shared.membership.now().clone();
-            let silent: Vec<_> =
-                published.members.iter().filter(|member| published.out_of_reach.contains(&member.id)).collect();
-            let (others, needed) = (published.members.len() - 1, published.members.len() / 2);
-            let is_reached = others - silent.len() >= needed
-                || published.view.as_ref().is_some_and(|view| self.is_reached_by_site(view, &published.out_of_reach));
-            let is_alive = |member: &&NodeInfo| published.is_up(member.id);
-            if is_reached && (patience.is_elapsed() || !silent.iter().any(is_alive)) {
-                return;
-            }
-            let names: Vec<_> = silent.iter().map(|member| &member.name[..]).collect();
-            waiting(ready, &format!("a connection from {}: a majority must reach this node", names.join(", ")));
-            tokio::select! {
-                biased;
-                _ = changes.changed() => {}
-                () = &mut patience, if !patience.is_elapsed() => {}
-            }
-        }
-    }
-
-    /// Whether most members of this node's site have reached it, and can serve without the others. A zone is taken for a data
-    /// centre only if a bucket reads within it. A node that has met no other knows too little of its own disk.
-    fn is_reached_by_site(&self, view: &View, silent: &BTreeSet<NodeId>) -> bool {
-        let own = site(view.topology(), view.this());
-        let near = || view.topology().members().iter().filter(|member| site(view.topology(), member.id) == own);
-        let reads_locally =
-            || self.shared.buckets.by_quorums(view).keys().any(|bucket| bucket.r == ConsistencyLevel::LocalQuorum);
-        near().filter(|member| !silent.contains(&member.id)).count() > (near().count() / 2).max(1)
-            && (view.region(view.this()).is_some() || reads_locally())
-    }
-
-    /// Waits for the refill, up to [`CATCH_UP_MAX`]. If all nodes refill at once, as after a restore, their reads fail until then.
-    async fn catch_up(&self, ready: &watch::Sender<Readiness>) {
-        let partitions = self.store.recovery().untrusted().len();
-        if partitions > 0 {
-            waiting(
-                ready,
-                &format!(
-                    "the other replicas to refill {partitions} that may have lost writes",
-                    partitions = counted(partitions, "partition", "partitions")
-                ),
-            );
-            tokio::select! {
-                biased;
-                _ = tokio::time::timeout(CATCH_UP_MAX, self.refill()) => {}
-                () = self.only_absent_regions_are_left() => {}
-            }
-        }
-    }
-
-    async fn only_absent_regions_are_left(&self) {
-        let recovery = self.store.recovery();
-        loop {
-            tokio::time::sleep(REFILL_INTERVAL).await;
-            if (1..=recovery.partly_trusted().len()).contains(&recovery.untrusted().len()) {
-                return;
-            }
-        }
-    }
-
+    /// Refills the untrusted partitions, and records that in the event history.
     async fn refill(&self) {
         match refill::run(&self.store, &self.shared.anti_entropy, self.clock).await {
             Ok(0) => {}
             Ok(partitions) => {
-                self.shared.membership.repaired(counted(
-                    partitions,
-                    "partition was refilled",
-                    "partitions were refilled",
-                ));
+                let detail = counted(partitions, "partition was refilled", "partitions were refilled");
+                self.shared.membership.repaired(detail);
             }
             Err(error) => {
                 tracing::error!(%error, "could not record that partitions were refilled, so they will be refilled again");
             }
         }
     }
-
-    /// Fails if every node that answered has refused this one. The node would otherwise wait for ever.
-    fn check_refused(&self, alone: bool) -> Result<(), ServerError> {
-        match self.peers.acceptance.lock().clone() {
-            Acceptance::Refused(refusal) if alone => Err(refusal.into()),
-            _ => Ok(()),
-        }
-    }
-
-    /// Says what to change if a seed is not a peer port. The node keeps trying, because a proxy may answer for a seed that
-    /// has not started yet.
-    fn wrong_port(&self) -> Option<String> {
-        let Acceptance::WrongPort(address) = self.peers.acceptance.lock().clone() else { return None };
-        Some(format!(
-            "a reachable seed: {address} responds to HTTP, but is not a peer port. Set --seeds to a node's peer address \
-             (port 7701 by default), not to its client address (port 7700)"
-        ))
-    }
-
-    async fn formed(&self, ready: &watch::Sender<Readiness>) -> Result<Arc<BootstrapRecord>, ServerError> {
-        let mut changes = self.shared.membership.changes();
-        loop {
-            changes.mark_unchanged();
-            let published = self.shared.membership.now();
-            if let Some(bootstrap_record) = &published.bootstrap_record {
-                return Ok(bootstrap_record.clone());
-            }
-            self.check_refused(self.clock.now() > REFUSED_AFTER)?;
-            waiting(ready, &self.wrong_port().unwrap_or_else(|| published.waiting_for.clone()));
-            drop(published);
-            // The membership task lives as long as the process.
-            let _ = changes.changed().await;
-        }
-    }
-
-    /// Waits until there is a view.
-    async fn served(&self) {
-        let mut changes = self.shared.membership.changes();
-        while self.shared.membership.now().view.is_none() {
-            let _ = changes.changed().await;
-        }
-    }
 }
 
+/// Reports the node as ready, unless it has begun to drain.
 fn set_ready(ready: &watch::Sender<Readiness>) {
-    ready.send_if_modified(|now| {
-        let was_waiting = matches!(now, Readiness::Waiting(_));
+    ready.send_if_modified(|current| {
+        let was_waiting = matches!(current, Readiness::Waiting(_));
         if was_waiting {
-            *now = Readiness::Ready;
+            *current = Readiness::Ready;
         }
         was_waiting
     });
 }
 
-fn waiting(ready: &watch::Sender<Readiness>, what: &str) {
-    ready.send_if_modified(|now| {
+/// Reports the node as waiting for `what`, unless it has begun to drain. Each new reason is logged once.
+fn set_waiting(ready: &watch::Sender<Readiness>, what: &str) {
+    ready.send_if_modified(|current| {
         let waiting = Readiness::Waiting(what.into());
-        let changed = *now != waiting && *now != Readiness::Draining;
-        if changed {
-            tracing::info!("waiting for {what}");
-            *now = waiting;
+        if *current == waiting || *current == Readiness::Draining {
+            return false;
         }
-        changed
+
+        tracing::info!("waiting for {what}");
+        *current = waiting;
+        true
     });
 }

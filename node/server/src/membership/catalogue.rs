@@ -1,5 +1,15 @@
-//! Drives the decisions about bucket properties and access tokens (`gossip/src/consensus/catalogue.rs`). An edition is durable here
-//! before it is in force. Only the revocation of a token takes effect at once.
+//! Drives the voters' decisions on the catalogue: the bucket properties and access tokens.
+//!
+//! The rules are in `gossip/src/consensus/catalogue.rs`. This file sends that state machine's requests, stores its
+//! state, and puts the decided entries into force. A client's change enters at [`Membership::edit`], and the membership
+//! task calls [`Member::tick_catalogue`] on every tick.
+//!
+//! Each decided value of the catalogue is an *edition*. It holds only the recent changes, and the other entries are in
+//! a *base* that many editions share. An edition is on this node's disk before it is in force here. Only the revocation
+//! of a token takes effect at once.
+//!
+//! Voters that were restored from old disks can decide editions that lack earlier changes. A node that learns such an
+//! edition keeps the lost bucket modes and token revocations in force as *amendments*, and proposes them again (G25).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,9 +25,10 @@ use rondo_simulation::{mutant, reached};
 use rondo_storage::store::EarlierWrites;
 use tokio::sync::oneshot;
 
-use super::durable::{self, Durable, HasDurableState, Save};
+use super::durable::{self, Durable, HasDurableState, Save, response_if_stored};
 use super::member::Member;
 use super::task::random_id;
+use super::topology::initial_topology;
 use super::{Membership, MembershipEvent};
 use crate::catalogue::amendments::{self, Amendments};
 use crate::catalogue::buckets::is_linearizable;
@@ -29,11 +40,13 @@ const EDIT_MAX: Duration = Duration::from_secs(13);
 /// Interval at which a node proposes its amendments.
 const AMEND_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Computes the writes of an edit from the current entries.
 type Apply = Box<dyn FnMut(&dyn Entries) -> Writes + Send>;
 
 /// An edit for which a client waits.
 pub(super) struct PendingEdit {
     apply: Apply,
+    /// Receives the members that have the edit in force.
     pub(super) reply: oneshot::Sender<Result<BTreeSet<NodeId>, BucketError>>,
 }
 
@@ -49,36 +62,46 @@ impl Edit for PendingEdit {
 }
 
 impl Membership {
-    /// Changes entries of the catalogue. `edit` may be called several times. Returns the result of the call that was decided,
-    /// and the members that have its writes in force.
+    /// Changes entries of the catalogue.
+    ///
+    /// `edit` reads the current entries and fills in the writes. It may be called several times. Returns the result of
+    /// the call whose writes were decided, and the members that have these writes in force.
     pub(crate) async fn edit<T: Send + 'static>(
         &self,
         edit: impl Fn(&dyn Entries, &mut Writes) -> Result<T, BucketError> + Send + 'static,
     ) -> Result<(T, BTreeSet<NodeId>), BucketError> {
-        let (result, (reply, answer)) = (Arc::new(Mutex::new(None)), oneshot::channel());
-        let last = result.clone();
+        // The task only sees the writes. The result of each call is left here, replacing the previous one.
+        let last_result = Arc::new(Mutex::new(None));
+        let result_slot = last_result.clone();
         let apply = Box::new(move |entries: &dyn Entries| {
             let mut writes = Writes::new();
-            *last.lock() = Some(edit(entries, &mut writes));
+            *result_slot.lock() = Some(edit(entries, &mut writes));
             writes
         });
+
+        let (reply, response) = oneshot::channel();
         let _ = self.events.send(MembershipEvent::Edit(PendingEdit { apply, reply }));
-        let answer = tokio::time::timeout(EDIT_MAX, answer).await.map_err(|_| BucketError::Slow(EDIT_MAX))?;
-        let confirmed = answer.map_err(|_| BucketError::Storage("shutting down".into()))??;
-        let result = result.lock().take().expect("invariant: an edit that has succeeded was applied");
+        let confirmed = match tokio::time::timeout(EDIT_MAX, response).await {
+            Ok(Ok(decided)) => decided?,
+            Ok(Err(_closed)) => return Err(BucketError::Storage("shutting down".into())),
+            Err(_elapsed) => return Err(BucketError::Slow(EDIT_MAX)),
+        };
+
+        let result = last_result.lock().take().expect("invariant: an edit that has succeeded was applied");
         Ok((result?, confirmed))
     }
 }
 
-/// This node's part in the decisions about the catalogue.
+/// This node's part in the chain of decisions on the catalogue.
 pub(super) struct CatalogueChain {
     pub(super) machine: Catalogue,
-    /// What is on disk is in force.
+    /// The state on disk, which is also the state in force.
     writes: durable::Writes<StoredCatalogue, Member>,
-    /// The edition whose revocations are in force.
-    revoked: Epoch,
-    /// The writes that began before the fences of the buckets were in force.
-    before_fences: Option<EarlierWrites>,
+    /// The epoch of the edition whose token revocations are in force. It can be ahead of the disk.
+    revocations_epoch: Epoch,
+    /// The client writes that began before the buckets' fences came into force. `None` if no bucket has a fence.
+    writes_before_fences: Option<EarlierWrites>,
+    /// When the amendments may be proposed again.
     next_amendment: Duration,
 }
 
@@ -87,9 +110,15 @@ impl CatalogueChain {
         self.writes.durable.as_ref().map(|durable| &durable.votes.known)
     }
 
+    /// Whether the catalogue has replaced the registry on this node.
+    pub(super) fn is_complete(&self) -> bool {
+        self.in_force().is_some_and(Edition::is_complete)
+    }
+
     /// Whether the latest edition that this node has heard of is in force.
     pub(super) fn is_up_to_date(&self) -> bool {
-        !self.machine.is_fetching() && self.in_force().map(Edition::epoch) == Some(self.machine.state().known.epoch())
+        let latest = self.machine.state().known.epoch();
+        !self.machine.is_fetching() && self.in_force().map(Edition::epoch) == Some(latest)
     }
 
     /// Whether the edition in force has its voters from this topology, or from a later one.
@@ -97,166 +126,250 @@ impl CatalogueChain {
         self.in_force().is_some_and(|edition| edition.has_followed(topology))
     }
 
-    /// What the latest edition lacks of the entries in force (G25).
+    /// Computes the amendments to the latest edition: the entries in force that it lacks and must not undo (G25).
     fn amendments(&self) -> Amendments {
-        let Some(durable) = self.writes.durable.as_ref().filter(|_| self.is_complete()) else {
+        if mutant("amends no catalogue") {
             return Amendments::new();
-        };
-        let follows = durable.amendments.is_empty() && self.machine.state().known.follows(&durable.votes.known);
-        if follows || mutant("amends no catalogue") {
+        }
+
+        let Some(durable) = &self.writes.durable else { return Amendments::new() };
+        if !self.is_complete() {
+            return Amendments::new();
+        }
+
+        // An edition that descends from the one in force has lost nothing, unless something was missing already.
+        if durable.amendments.is_empty() && self.machine.state().known.follows(&durable.votes.known) {
             return Amendments::new();
         }
         amendments::between(&durable.entries(), &self.machine.table()).into_iter().collect()
     }
 
+    /// Proposes the amendments in force, if there are any, as an edit for which no client waits.
     fn propose_amendments(&mut self, now: Duration) {
-        let is_due = |durable: &&StoredCatalogue| !durable.amendments.is_empty() && now >= self.next_amendment;
-        let Some(durable) = self.writes.durable.as_ref().filter(is_due).cloned() else { return };
+        let Some(durable) = &self.writes.durable else { return };
+        if durable.amendments.is_empty() || now < self.next_amendment {
+            return;
+        }
+
+        let durable = durable.clone();
         tracing::warn!(
             entries = durable.amendments.len(),
             "the voters have lost bucket modes or token revocations: proposing them again"
         );
         reached("amendments proposed");
+
         let apply = Box::new(move |entries: &dyn Entries| {
             amendments::between(&durable.entries(), entries).into_iter().take(amendments::PROPOSED_MAX).collect()
         });
-        self.machine.edit(Box::new(PendingEdit { apply, reply: oneshot::channel().0 }), now);
+        let (reply, _) = oneshot::channel();
+        self.machine.edit(Box::new(PendingEdit { apply, reply }), now);
         self.next_amendment = now + AMEND_INTERVAL;
-    }
-
-    /// Whether the catalogue has replaced the registry on this node.
-    pub(super) fn is_complete(&self) -> bool {
-        self.in_force().is_some_and(Edition::is_complete)
     }
 }
 
 impl Member {
-    /// Begins to take part in the decisions, once the cluster version allows it. `durable`: what the data directory has.
-    pub(super) fn begin_catalogue(&mut self, durable: Option<StoredCatalogue>) {
-        let version = self.chain.durable().unwrap_or(&self.chain.in_force).cluster_version();
-        let is_early = version < ClusterVersion::CATALOGUE && durable.is_none();
-        if is_early || self.catalogue.is_some() || mutant("gossips the catalogue") {
+    /// Begins to take part in the decisions, once the cluster version allows it. `stored` is the catalogue in the data
+    /// directory, if there is one.
+    pub(super) fn begin_catalogue(&mut self, stored: Option<StoredCatalogue>) {
+        if mutant("gossips the catalogue") {
             return;
         }
-        let StoredCatalogue { votes, base, .. } = durable.clone().unwrap_or_else(|| {
-            let bootstrapped = self
-                .bootstrap_record
-                .topology()
-                .expect("invariant: no node accepts a founding without a valid topology");
-            // An old copy of the disk may be from before the first vote.
-            let lacks_votes = self.chain.decisions.state().lacks_votes;
-            let votes = AcceptorState { lacks_votes, ..AcceptorState::new(Edition::first(&bootstrapped)) };
-            StoredCatalogue { votes, base: Arc::new(Base::default()), amendments: Amendments::new() }
-        });
+
+        let version = self.chain.durable().unwrap_or(&self.chain.in_force).cluster_version();
+        let is_too_early = version < ClusterVersion::CATALOGUE && stored.is_none();
+        if is_too_early || self.catalogue.is_some() {
+            return;
+        }
+
+        let StoredCatalogue { votes, base, .. } = stored.clone().unwrap_or_else(|| self.empty_catalogue());
         self.catalogue = Some(CatalogueChain {
             machine: Catalogue::new(self.task.this.id, votes, base, is_linearizable, random_id() as u64),
-            writes: durable::Writes::new(durable),
-            revoked: Epoch(0),
-            before_fences: None,
+            writes: durable::Writes::new(stored),
+            revocations_epoch: Epoch(0),
+            writes_before_fences: None,
             next_amendment: Duration::ZERO,
         });
+
         self.put_catalogue_in_force(None);
         self.store::<StoredCatalogue>();
     }
 
-    /// Whether this node has joined the cluster, and has yet to get the catalogue for the first time (G27). Its own is empty.
-    pub(super) fn lacks_catalogue(&self) -> bool {
-        let is_initial_member =
-            || self.bootstrap_record.members.iter().any(|initial_member| initial_member.id == self.task.this.id);
-        let has_learnt = |catalogue: &CatalogueChain| catalogue.machine.has_learnt() && catalogue.is_up_to_date();
-        !(self.task.transfers.has_prepared() || is_initial_member() || self.catalogue.as_ref().is_none_or(has_learnt))
+    /// The catalogue with which every node begins: the first edition, without entries.
+    fn empty_catalogue(&self) -> StoredCatalogue {
+        let first_edition = Edition::first(&initial_topology(&self.bootstrap_record));
+
+        // If the disk is an old copy, it may date from before this node's first vote on the catalogue. So having no
+        // catalogue does not prove that the node has never voted.
+        let lacks_votes = self.chain.decisions.state().lacks_votes;
+        let votes = AcceptorState { lacks_votes, ..AcceptorState::new(first_edition) };
+        StoredCatalogue { votes, base: Arc::new(Base::default()), amendments: Amendments::new() }
     }
 
-    /// Takes the edit of a client.
+    /// Whether this node has joined an existing cluster, and still has only its own empty catalogue. Until it has a
+    /// member's catalogue, it must neither serve requests nor pass its own on (G27).
+    pub(super) fn lacks_catalogue(&self) -> bool {
+        // A node that has served before had the catalogue then.
+        if self.task.transfers.has_prepared() {
+            return false;
+        }
+
+        let is_initial_member = self.bootstrap_record.members.iter().any(|member| member.id == self.task.this.id);
+        if is_initial_member {
+            return false;
+        }
+
+        let Some(catalogue) = &self.catalogue else { return false };
+        !catalogue.machine.has_learnt() || !catalogue.is_up_to_date()
+    }
+
+    /// Takes the edit of a client. In a cluster that has no catalogue yet, it goes to the registry.
     pub(super) fn edit(&mut self, edit: PendingEdit) {
-        let Some(catalogue) = &mut self.catalogue else { return self.edit_registry(edit) };
+        let Some(catalogue) = &mut self.catalogue else {
+            self.edit_registry(edit);
+            return;
+        };
+
         catalogue.machine.edit(Box::new(edit), self.task.now());
         self.tick_catalogue();
     }
 
     /// Proposes what is due, sends requests, and stores what was learnt. Must be called often.
     pub(super) fn tick_catalogue(&mut self) {
-        let (topology, is_forgotten) = (self.chain.decisions.known(), self.is_forgotten());
-        let has_edits = self.catalogue.as_ref().is_some_and(|catalogue| catalogue.machine.has_edits());
-        let members = topology.members().iter().map(|member| member.id).filter(|_| has_edits);
-        let silent = members.filter(|&member| self.liveness(member) != Liveness::Up).collect();
+        let this = self.task.this.id;
+        let topology = self.chain.decisions.known();
+        let is_forgotten = self.is_forgotten();
+        let silent = self.silent_members_during_edits(topology);
         let distance = self.gossip.distances().values().copied().max().unwrap_or_default();
-        let mut situation =
-            Situation { topology, down: self.down_members(topology), silent, distance, is_serving: self.serving };
+        let down = self.down_members(topology);
+        let mut situation = Situation { topology, down, silent, distance, is_serving: self.serving };
+
         let Some(catalogue) = &mut self.catalogue else { return };
-        // With a disk that fails, this node cannot vote.
-        situation.down.extend((self.task.now() < catalogue.writes.paused_until).then_some(self.task.this.id));
-        // Members that were given up may have gone on by themselves. Their branch does not count.
-        let is_member = topology.member(self.task.this.id).is_some_and(|member| member.role != Role::Lost);
-        if self.serving && (is_member || is_forgotten) && !catalogue.machine.state().known.is_ahead_of(topology) {
+
+        // While its writes fail, this node cannot vote, and so counts as down.
+        if self.task.now() < catalogue.writes.paused_until {
+            situation.down.insert(this);
+        }
+
+        // Members that the cluster has given up may have gone on deciding among themselves. Their branch does not
+        // count, so they propose no amendments.
+        let is_member = topology.member(this).is_some_and(|member| member.role != Role::Lost);
+        let may_amend = self.serving && (is_member || is_forgotten);
+        if may_amend && !catalogue.machine.state().known.is_ahead_of(topology) {
             catalogue.propose_amendments(self.task.now());
         }
+
         let requests = catalogue.machine.tick(&situation, self.task.now());
-        let known = &catalogue.machine.state().known;
-        if known.is_complete() && std::mem::replace(&mut catalogue.revoked, known.epoch()) != known.epoch() {
+
+        // A revocation does not wait for the disk.
+        let latest = &catalogue.machine.state().known;
+        if latest.is_complete() && catalogue.revocations_epoch != latest.epoch() {
+            catalogue.revocations_epoch = latest.epoch();
             self.task.access.revoke_missing(&catalogue.machine.table());
         }
-        requests.into_iter().for_each(|(to, request)| self.ask_about_catalogue(to, request));
+
+        for (to, request) in requests {
+            self.send_catalogue_request(to, request);
+        }
         self.store::<StoredCatalogue>();
     }
 
-    fn ask_about_catalogue(&mut self, to: NodeId, request: Request) {
-        if to != self.task.this.id {
-            return self.call_member(to, Message::Catalogue(Box::new(request)));
+    /// The members that are suspect or down. The state machine needs them only while it has edits, so the set is empty
+    /// otherwise.
+    fn silent_members_during_edits(&self, topology: &Topology) -> BTreeSet<NodeId> {
+        let has_edits = self.catalogue.as_ref().is_some_and(|catalogue| catalogue.machine.has_edits());
+        if !has_edits {
+            return BTreeSet::new();
         }
-        let asked = request.clone();
-        self.answer_catalogue(to, request, move |member, answer| member.on_catalogue_answer(to, &asked, answer));
+
+        let members = topology.members().iter().map(|member| member.id);
+        members.filter(|&member| self.liveness(member) != Liveness::Up).collect()
     }
 
-    /// Answers a request. A vote is durable first. An edition counts as learnt once it is in force, and no write that its
-    /// fences refuse is under way.
+    /// Sends a request to a member. A request to this node itself is handled like any other, without the network.
+    fn send_catalogue_request(&mut self, to: NodeId, request: Request) {
+        if to != self.task.this.id {
+            self.call_member(to, Message::Catalogue(Box::new(request)));
+            return;
+        }
+
+        let sent = request.clone();
+        self.answer_catalogue(to, request, move |member, response| member.on_catalogue_response(to, &sent, response));
+    }
+
+    /// Handles a request about the catalogue, and passes the response to `respond`.
+    ///
+    /// A vote is durable before it is sent. This node confirms that it has learnt an edition only once the edition is
+    /// in force, and no client write that its fences would refuse is still under way.
     pub(super) fn answer_catalogue(
         &mut self,
         from: NodeId,
         request: Request,
-        then: impl FnOnce(&mut Self, Message) + Send + 'static,
+        respond: impl FnOnce(&mut Self, Message) + Send + 'static,
     ) {
-        let would_mislead = matches!(request, Request::Decision(decisions::Request::Ask)) && self.lacks_catalogue();
-        let Some(catalogue) = self.catalogue.as_mut().filter(|_| !would_mislead) else {
-            return then(self, Message::Declined("this node does not know of a catalogue yet".into()));
+        // A new node must not pass off its own empty catalogue as the cluster's (G27).
+        let asks_for_edition = matches!(request, Request::Decision(decisions::Request::Ask));
+        let would_mislead = asks_for_edition && self.lacks_catalogue();
+        let catalogue = match &mut self.catalogue {
+            Some(catalogue) if !would_mislead => catalogue,
+            _ => return respond(self, Message::Declined("this node does not know of a catalogue yet".into())),
         };
-        let only_reads = !matches!(&request, Request::Decision(asked) if *asked != decisions::Request::Ask);
-        let is_told = matches!(request, Request::Decision(decisions::Request::Learn(_)));
-        let answer = catalogue.machine.handle(from, request, self.properties.newest(), self.task.now());
-        let answer = Message::CatalogueAnswer(Box::new(answer));
+
+        let only_reads = asks_for_edition || !matches!(request, Request::Decision(_));
+        let announces_edition = matches!(request, Request::Decision(decisions::Request::Learn(_)));
+        let response = catalogue.machine.handle(from, request, self.registry.newest(), self.task.now());
+        let response = Message::CatalogueAnswer(Box::new(response));
         if only_reads {
-            return then(self, answer);
+            return respond(self, response);
         }
+
         self.once_durable::<StoredCatalogue>(move |member, written| {
-            let earlier = member.catalogue.as_ref().and_then(|catalogue| catalogue.before_fences).filter(|_| is_told);
-            match earlier.is_none_or(|earlier| member.task.store.are_done(earlier)) {
-                true => then(member, written.map_or_else(Message::Declined, |()| answer)),
-                false => {
-                    then(member, Message::CatalogueAnswer(Box::new(Answer::Decision(decisions::Answer::Abstained))))
-                }
+            if announces_edition && member.has_writes_before_fences() {
+                let abstained = Answer::Decision(decisions::Answer::Abstained);
+                respond(member, Message::CatalogueAnswer(Box::new(abstained)));
+            } else {
+                respond(member, response_if_stored(response, written));
             }
         });
     }
 
-    /// Takes the answer to a request.
-    pub(super) fn on_catalogue_answer(&mut self, from: NodeId, request: &Request, answer: Message) {
-        let (Some(catalogue), Message::CatalogueAnswer(answer)) = (&mut self.catalogue, answer) else { return };
-        catalogue.machine.reply(from, request, *answer, self.task.now());
+    /// Whether client writes that began before the buckets' fences came into force are still under way.
+    fn has_writes_before_fences(&self) -> bool {
+        let earlier = self.catalogue.as_ref().and_then(|catalogue| catalogue.writes_before_fences);
+        earlier.is_some_and(|earlier| !self.task.store.are_done(earlier))
+    }
+
+    /// Takes a member's response to a request about the catalogue.
+    pub(super) fn on_catalogue_response(&mut self, from: NodeId, request: &Request, response: Message) {
+        let Some(catalogue) = &mut self.catalogue else { return };
+        let Message::CatalogueAnswer(response) = response else { return };
+
+        catalogue.machine.reply(from, request, *response, self.task.now());
         self.tick_catalogue();
     }
 
-    /// `before`: the edition that is in force until now.
+    /// Makes the rest of the node use the catalogue that is on disk. `before` is the edition that was in force so far.
+    /// With it, only the buckets that have changed need an update.
     fn put_catalogue_in_force(&mut self, before: Option<Edition>) {
-        let Some(catalogue) = self.catalogue.as_mut().filter(|catalogue| catalogue.is_complete()) else { return };
+        let Some(catalogue) = &mut self.catalogue else { return };
         let Some(durable) = &catalogue.writes.durable else { return };
-        let table = durable.entries();
-        match before.and_then(|before| durable.votes.known.changed_since(&before)) {
-            Some(names) => self.task.buckets.change(&table, &names, &self.task.store),
-            None => self.task.buckets.take(&table, &self.task.store),
+
+        // The registry stays in force until the catalogue has imported its entries.
+        if !catalogue.is_complete() {
+            return;
         }
-        self.task.access.take(&table);
+
+        let entries = durable.entries();
+        let changed_names = before.and_then(|before| durable.votes.known.changed_since(&before));
+        match changed_names {
+            Some(names) => self.task.buckets.change(&entries, &names, &self.task.store),
+            None => self.task.buckets.take(&entries, &self.task.store),
+        }
+        self.task.access.take(&entries);
         self.gossip.set_catalogue(durable.votes.known.epoch());
-        catalogue.before_fences = (!self.task.buckets.fences().is_empty()).then(|| self.task.store.earlier_writes());
+
+        let has_fences = !self.task.buckets.fences().is_empty();
+        catalogue.writes_before_fences = if has_fences { Some(self.task.store.earlier_writes()) } else { None };
+
         self.end_registry();
     }
 }
@@ -269,31 +382,47 @@ impl Durable<Member> for StoredCatalogue {
     }
 
     fn unsaved(member: &mut Member) -> Option<Save<Self>> {
-        let catalogue @ CatalogueChain { machine, writes, .. } = member.catalogue.as_ref()?;
-        if writes.durable.as_ref().is_some_and(|durable| durable.votes == *machine.state()) {
+        let catalogue = member.catalogue.as_ref()?;
+        let on_disk = catalogue.writes.durable.as_ref();
+        if on_disk.is_some_and(|on_disk| on_disk.votes == *catalogue.machine.state()) {
             return None;
         }
-        let state =
-            Self { votes: machine.state().clone(), base: machine.base().clone(), amendments: catalogue.amendments() };
-        let has_amendments = writes.durable.as_ref().is_none_or(|durable| durable.amendments == state.amendments);
-        let is_first_base = || *state.base == Base::default();
-        let has_base =
-            writes.durable.as_ref().map_or_else(is_first_base, |durable| Arc::ptr_eq(&durable.base, &state.base));
+
+        let state = Self {
+            votes: catalogue.machine.state().clone(),
+            base: catalogue.machine.base().clone(),
+            amendments: catalogue.amendments(),
+        };
+
+        // The amendments and the base have their own files, which are written only when they change.
+        let has_new_amendments = on_disk.is_some_and(|on_disk| on_disk.amendments != state.amendments);
+        let has_new_base = match on_disk {
+            Some(on_disk) => !Arc::ptr_eq(&on_disk.base, &state.base),
+            None => *state.base != Base::default(),
+        };
+
         Some(Box::new(move |files| {
-            if !has_amendments {
+            if has_new_amendments {
                 files.save_amendments(&state.amendments)?;
             }
-            if !has_base {
+            if has_new_base {
                 files.save_catalogue_base(&state)?;
             }
-            files.save_catalogue_votes(&state).map(|()| state)
+            files.save_catalogue_votes(&state)?;
+            Ok(state)
         }))
     }
 
     fn on_stored(member: &mut Member, before: Option<Self>) {
-        let before = before.filter(|before| before.amendments.is_empty()).map(|before| before.votes.known);
-        if member.catalogue.as_ref().and_then(CatalogueChain::in_force) != before.as_ref() {
-            member.put_catalogue_in_force(before.filter(Edition::is_complete));
+        // If there were amendments, the previous edition alone does not describe what was in force.
+        let edition_before = match before {
+            Some(before) if before.amendments.is_empty() => Some(before.votes.known),
+            _ => None,
+        };
+
+        let edition_now = member.catalogue.as_ref().and_then(CatalogueChain::in_force);
+        if edition_now != edition_before.as_ref() {
+            member.put_catalogue_in_force(edition_before.filter(Edition::is_complete));
         }
     }
 }

@@ -1,15 +1,25 @@
-//! Changes of the members: what operators and new nodes request here, what this node reports to the voter that drives the
-//! moves, and what that voter makes of it.
+//! Takes a membership change from its request to its proposal, and records the changes that were decided.
+//!
+//! An operator or a new node can request a change at any member. One voter, the *driver*, proposes the topologies that
+//! carry it out. The driver knows only what the members tell it, so any other voter can replace it (G17):
+//!
+//! 1. The member checks the request and keeps it ([`Member::request_change`], [`Member::answer_join`]).
+//! 2. Each member sends the driver a *report*, with its pending requests and its progress in moving partitions.
+//! 3. The driver summarises the reports as [`Facts`], and proposes the next topology if they call for one.
+//! 4. Once a topology is in force, each member records in its event history what has changed
+//!    ([`Member::note_changes`]).
+//!
+//! [`Member::tick_changes`] takes steps 2 and 3.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rondo_gossip::bootstrap::Admission;
-use rondo_gossip::decisions::{Decided, RequestedChange};
+use rondo_gossip::decisions::{Decided, Report, RequestedChange};
 use rondo_gossip::upgrade::refuse_join;
 use rondo_gossip::{Message, NodeInfo};
 use rondo_ring::regions::{region_of, zone_within};
-use rondo_ring::topology::{Change, ChangeRefused, Facts, Role};
+use rondo_ring::topology::{Change, ChangeRefused, Copied, Facts, Role};
 use rondo_ring::{ClusterVersion, Liveness, NodeId, ReplicationFactor, Topology};
 use rondo_simulation::mutant;
 
@@ -19,53 +29,66 @@ use crate::base::events::{EventKind, EventLog, changes_between, resizes_between}
 use crate::membership::refusals::{ChangeError, check_liveness};
 
 /// Interval at which a node checks whether it has something to report or to propose.
-const STEP: Duration = Duration::from_millis(100);
+const STEP_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Member {
-    /// Notes a change that was requested at this node, unless it is refused. The next report takes it to the driver.
+    /// Accepts a change that was requested at this node, or refuses it. The next report takes it to the driver.
     pub(super) fn request_change(&mut self, requested: RequestedChange) -> Result<(), ChangeError> {
-        let (now, view) = (self.now(), self.task.published.load().view.clone().ok_or(ChangeError::NotServing)?);
+        let now = self.now();
+        let view = self.task.published.load().view.clone().ok_or(ChangeError::NotServing)?;
+
         self.chain.reports.check(view.topology(), &requested.change)?;
         check_liveness(&view, &requested.change)?;
-        view.topology().check_majorities(
-            self.chain.reports.changes(),
-            &requested.change,
-            &self.task.buckets.in_force(),
-        )?;
+        let pending = self.chain.reports.changes();
+        view.topology().check_majorities(pending, &requested.change, &self.task.buckets.in_force())?;
+
         tracing::info!(change = ?requested.change, by = requested.by, "a membership change was requested");
         self.chain.reports.request(requested, now);
         self.chain.next_step = now;
         Ok(())
     }
 
-    /// Passes on the request of an empty node, until the topology names it as a member.
+    /// Like [`request_change`](Self::request_change), but without checks or logging, for a request that the caller
+    /// repeats until it is carried out.
+    pub(super) fn request_unchecked(&mut self, change: Change, by: String) {
+        let now = self.now();
+        self.chain.reports.request(RequestedChange { change, by }, now);
+    }
+
+    /// Responds to an empty node that asks to join. `highest` is the highest cluster version that its release supports.
+    ///
+    /// The node keeps asking. Until the voters have made it a member, this passes its request on, and declines with
+    /// the reason for the delay.
     pub(super) fn answer_join(&mut self, from: NodeId, info: NodeInfo, highest: ClusterVersion) -> Message {
-        let (topology, gossip) = (self.topology(), &self.gossip);
+        let topology = self.topology();
         if !self.serving || info.id != from {
             return Message::Declined(format!("{} is starting", self.task.this.name));
         }
         if let Some(why) = refuse_join(topology, highest) {
             return Message::Declined(why);
         }
-        if topology.member(from).is_some_and(|member| member.role != Role::Lost) {
-            let (bootstrap_record, topology) = (self.bootstrap_record.as_ref().clone(), topology.as_ref().clone());
+
+        let is_member = topology.member(from).is_some_and(|member| member.role != Role::Lost);
+        if is_member {
             return Message::Admitted(Box::new(Admission {
-                bootstrap_record,
-                topology,
-                members: gossip.members().infos(),
+                bootstrap_record: self.bootstrap_record.as_ref().clone(),
+                topology: topology.as_ref().clone(),
+                members: self.gossip.members().infos(),
             }));
         }
-        let is_down = |node| self.liveness(node) == Liveness::Down;
-        let is_safe = |change| topology.check_majorities([], &change, &self.task.buckets.in_force()).map(|()| change);
-        match topology.admission(info.topology_member(), is_down).and_then(is_safe) {
+
+        match self.change_that_admits(&info) {
             Ok(change) => {
-                let why = obstacle(topology, &info.name, is_down);
-                self.request_once(change, format!("{} at {}", info.name, info.peer_addr));
+                let why = why_join_waits(topology, &info.name, |node| self.is_down(node));
+                self.request_unchecked(change, format!("{} at {}", info.name, info.peer_addr));
                 Message::Declined(why)
             }
             Err(ChangeRefused::NameTaken(name)) => {
-                let holder = gossip.members().infos().into_iter().find(|member| member.name == name);
-                let address = holder.map_or_else(|| "an unknown address".into(), |member| member.peer_addr);
+                let holder = self.gossip.members().infos().into_iter().find(|member| member.name == name);
+                let address = match holder {
+                    Some(member) => member.peer_addr,
+                    None => "an unknown address".into(),
+                };
                 Message::Declined(format!(
                     "the name {name} belongs to a member at {address} that is alive, or not yet marked down"
                 ))
@@ -74,66 +97,123 @@ impl Member {
         }
     }
 
-    /// Like [`request_change`](Self::request_change), for a request that is repeated all the time.
-    pub(super) fn request_once(&mut self, change: Change, by: String) {
-        let now = self.now();
-        self.chain.reports.request(RequestedChange { change, by }, now);
+    /// Returns the change that makes this new node a member. If a member with the same name is down, the node replaces
+    /// it, unless a partition would then have lost a majority of its replicas.
+    fn change_that_admits(&self, info: &NodeInfo) -> Result<Change, ChangeRefused> {
+        let topology = self.topology();
+        let change = topology.admission(info.topology_member(), |node| self.is_down(node))?;
+        topology.check_majorities([], &change, &self.task.buckets.in_force())?;
+        Ok(change)
     }
 
-    /// Reports to the driver, or proposes what is due if this node is the driver.
+    fn is_down(&self, node: NodeId) -> bool {
+        self.liveness(node) == Liveness::Down
+    }
+
+    /// Reports to the driver, or proposes the next topology if this node is the driver. Must be called often.
     pub(super) fn tick_changes(&mut self, now: Duration) {
-        if !self.chain.is_due(now) {
+        if !self.chain.is_step_due(now) {
             return;
         }
         let topology = self.topology().clone();
-        let members = || topology.members().iter().map(|member| member.id);
         self.agree_on_time();
+
         let down = self.down_members(&topology);
-        let is_reached = self.out_of_reach().all(|node| down.contains(&node));
-        let reported = members().filter(|&node| self.task.store.peer_disks().has_reported_all(node)).collect();
-        let (starts, complete) = (self.task.store.peer_disks().starts(), self.task.transfers.copied());
-        self.chain.next_step = now + STEP;
+        let is_reached_by_all = self.out_of_reach().all(|node| down.contains(&node));
+        let reported_on_disk = self.members_that_reported_on_disk(&topology);
+        let starts = self.task.store.peer_disks().starts();
+        let copied = self.task.transfers.copied();
+
+        self.chain.next_step = now + STEP_INTERVAL;
         self.chain.note_down(&down, now);
-        self.chain.note_reached(is_reached, now);
+        if is_reached_by_all || self.chain.has_waited_to_be_reached(now) {
+            self.chain.reports_to_driver = true;
+        }
+
         let knows_buckets = self.chain.knows_buckets(self.catalogue.as_ref(), now);
         if knows_buckets || self.catalogue.is_none() {
-            self.chain.fit_table(self.task.buckets.n_max(), now);
+            self.chain.fit_layout_to(self.task.buckets.n_max(), now);
         }
-        let installed = self.chain.installation.installed;
-        let (mut report, late) = self.chain.reports.report(&topology, installed, complete, now);
-        (report.abstains, report.shed) = (!self.chain.decisions.votes(), self.task.transfers.shed());
-        if self.stays_for_hints() {
-            report.wait_for_hints(self.task.this.id);
-        }
-        for requested in late {
-            note_dropped(&self.task.history, &topology, &requested, &self.task.buckets.in_force());
-        }
+
+        let report = self.build_report(&topology, copied, now);
         let driver = self.chain.decisions.driver(&down);
         let mut facts = Facts { down, ..Facts::default() };
         if driver == Some(self.task.this.id) {
-            if self.chain.reports_to_driver {
-                self.chain.reports.take(self.task.this.id, report, now);
-            }
-            facts = self.chain.reports.facts(self.chain.decisions.known(), facts.down, now);
-            facts.complete.retain(|_| !mutant("waits for everybody") || facts.down.is_empty());
-            facts.factors_in_force = self.task.buckets.in_force();
-            // A member that leaves stays until the catalogue has other voters.
-            let voters = self.catalogue.iter().flat_map(|catalogue| catalogue.machine.state().known.voters());
-            for voter in voters.filter(|voter| topology.member(**voter).is_some_and(|m| m.role == Role::Leaving)) {
-                facts.installed.remove(voter);
-            }
+            facts = self.collect_facts(&topology, report, facts.down, now);
             if knows_buckets {
                 self.task.buckets.add_wanted(self.chain.decisions.known(), &mut facts);
             }
-        } else if let Some(driver) = driver
-            && self.chain.reports_to_driver
-            && (topology.is_changing() || !report.requested.is_empty() || report.abstains)
-            && self.chain.reports.is_due(driver, &report, now)
-        {
+        } else if let Some(driver) = driver {
+            self.send_report_if_due(driver, &topology, report, now);
+        }
+
+        let catalogue = self.catalogue.as_mut().map(|catalogue| &mut catalogue.machine);
+        self.chain.assess_disk(starts, reported_on_disk, catalogue);
+        self.chain.propose_if_due(&facts, now);
+    }
+
+    /// The members that have told this node everything that they remember of its disk.
+    fn members_that_reported_on_disk(&self, topology: &Topology) -> BTreeSet<NodeId> {
+        let members = topology.members().iter().map(|member| member.id);
+        members.filter(|&node| self.task.store.peer_disks().has_reported_all(node)).collect()
+    }
+
+    /// Builds this node's report for the driver, and drops the requests that have expired.
+    fn build_report(&mut self, topology: &Topology, copied: Vec<Copied>, now: Duration) -> Report {
+        let installed = self.chain.installation.installed;
+        let (mut report, expired) = self.chain.reports.report(topology, installed, copied, now);
+        report.abstains = !self.chain.decisions.votes();
+        report.shed = self.task.transfers.shed();
+        if self.stays_for_hints() {
+            report.wait_for_hints(self.task.this.id);
+        }
+
+        for requested in expired {
+            note_dropped(&self.task.history, topology, &requested, &self.task.buckets.in_force());
+        }
+        report
+    }
+
+    fn send_report_if_due(&mut self, driver: NodeId, topology: &Topology, report: Report, now: Duration) {
+        if !self.chain.reports_to_driver {
+            return;
+        }
+
+        let driver_needs_report = topology.is_changing() || !report.requested.is_empty() || report.abstains;
+        if driver_needs_report && self.chain.reports.is_due(driver, &report, now) {
             self.call_member(driver, Message::Report(Box::new(report)));
         }
-        self.chain.assess_disk(starts, reported, self.catalogue.as_mut().map(|catalogue| &mut catalogue.machine));
-        self.chain.step(&facts, now);
+    }
+
+    /// Summarises the reports of all members, when this node is the driver.
+    fn collect_facts(
+        &mut self,
+        topology: &Topology,
+        own_report: Report,
+        down: BTreeSet<NodeId>,
+        now: Duration,
+    ) -> Facts {
+        if self.chain.reports_to_driver {
+            self.chain.reports.take(self.task.this.id, own_report, now);
+        }
+
+        let mut facts = self.chain.reports.facts(self.chain.decisions.known(), down, now);
+        let waits_for_everybody = mutant("waits for everybody");
+        if waits_for_everybody && !facts.down.is_empty() {
+            facts.complete.clear();
+        }
+        facts.factors_in_force = self.task.buckets.in_force();
+
+        // A leaving member must stay until it is no longer a voter of the catalogue. The driver holds it back by
+        // ignoring which topology it has installed.
+        if let Some(catalogue) = &self.catalogue {
+            for voter in catalogue.machine.state().known.voters() {
+                if topology.member(*voter).is_some_and(|member| member.role == Role::Leaving) {
+                    facts.installed.remove(voter);
+                }
+            }
+        }
+        facts
     }
 
     /// The members that this node believes to be down now.
@@ -142,16 +222,21 @@ impl Member {
         members.filter(|&node| self.gossip.is_down(node)).collect()
     }
 
-    /// Records what a new topology has changed about the members. A new member does not know when that was.
+    /// Records in the log and the event history what has changed between `before` and the topology in force.
     pub(super) fn note_changes(&self, before: &Topology) {
+        // A new member that is catching up does not know when these changes happened.
         if self.is_new && !self.serving {
             return;
         }
         let topology = self.topology();
-        // Only the last of several decisions says who requested it.
-        let (old, new) = (before.epoch(), topology.epoch());
-        let is_next = old.next_version() == Some(new) || old.recovery() < new.recovery();
+
+        // A topology only says who requested the last decision. If this node has skipped decisions, it cannot tell
+        // which of the changes that operator asked for.
+        let old_epoch = before.epoch();
+        let new_epoch = topology.epoch();
+        let is_next = old_epoch.next_version() == Some(new_epoch) || old_epoch.recovery() < new_epoch.recovery();
         let by = if is_next { topology.requested_by() } else { "" };
+
         for (kind, subject, detail) in changes_between(before, topology) {
             tracing::info!(%kind, subject, detail, by, "the membership has changed");
             self.task.history.note(kind, &subject, &detail, by);
@@ -165,19 +250,24 @@ impl Member {
             tracing::info!(detail, "the upgrade is finished: earlier releases can no longer run in this cluster");
             self.task.history.note(EventKind::Upgraded, "", &detail, "");
         }
-        match (self.serving && before.next().is_some(), topology.next().is_some()) {
-            (false, true) => tracing::info!("partitions have started to move"),
-            (true, false) => tracing::info!("all partitions have moved"),
-            _ => {}
+
+        let was_moving = self.serving && before.next().is_some();
+        let is_moving = topology.next().is_some();
+        if is_moving && !was_moving {
+            tracing::info!("partitions have started to move");
+        } else if was_moving && !is_moving {
+            tracing::info!("all partitions have moved");
         }
     }
 
-    /// Lets the event histories of all members know that this node has all its data again.
-    pub(super) fn tell_repaired(&self, detail: &str) {
+    /// Records in the event histories of all members that this node has all its data again.
+    pub(super) fn announce_repaired(&self, detail: &str) {
         self.task.history.note_own(EventKind::Repaired, detail);
-        let others = self.topology().members().iter().map(|member| member.id);
-        for member in others.filter(|&id| id != self.task.this.id) {
-            self.call_member(member, Message::Repaired(detail.into()));
+
+        for member in self.topology().members() {
+            if member.id != self.task.this.id {
+                self.call_member(member.id, Message::Repaired(detail.into()));
+            }
         }
     }
 
@@ -189,14 +279,20 @@ impl Member {
         Message::Ok
     }
 
-    /// Records that this node has joined, and compares its settings, which count only then. Must be called with the first
-    /// topology that the node serves.
-    pub(super) fn note_first(&self) {
+    /// Records that this node has joined, if it is new, and warns of settings that differ from the topology. The
+    /// settings for region, zone and weight take effect only when a node joins.
+    ///
+    /// Must be called with the first topology under which this process serves.
+    pub(super) fn note_first_topology(&self) {
         let Some(member) = self.topology().member(self.task.this.id) else { return };
-        let (name, zone, weight) = (&member.name, &member.zone, member.weight);
+        let name = &member.name;
+        let zone = &member.zone;
+        let weight = member.weight;
+
         if self.is_new {
             self.task.history.note_own(EventKind::Joined, &format!("zone {zone}, weight {weight}"));
         }
+
         match (member.region(), region_of(&self.task.this.zone)) {
             (None, Some(set)) => {
                 tracing::warn!("this cluster has no regions yet: create the first with `rondo regions {set}=3`")
@@ -209,12 +305,15 @@ impl Member {
             }
             _ => {}
         }
-        let (zone, set) = (zone_within(zone), zone_within(&self.task.this.zone));
+
+        let zone = zone_within(zone);
+        let set = zone_within(&self.task.this.zone);
         if zone != set {
             tracing::warn!(
                 "this member is in zone {zone}, not {set} as configured: to move it, run `rondo zone {name} {set}`"
             );
         }
+
         if weight != self.task.this.weight {
             let set = self.task.this.weight;
             tracing::warn!(
@@ -225,7 +324,7 @@ impl Member {
     }
 }
 
-/// Records that a requested change was given up, with the reason.
+/// Records that a requested change has expired before it was decided, with the reason.
 fn note_dropped(
     history: &EventLog,
     topology: &Topology,
@@ -233,33 +332,41 @@ fn note_dropped(
     factors: &BTreeSet<ReplicationFactor>,
 ) {
     let RequestedChange { change, by } = requested;
-    let why = topology.check(change).and_then(|()| topology.check_majorities([], change, factors)).err();
-    let why = why.map_or_else(|| "the voters did not decide on it in time".into(), |refused| refused.to_string());
+    let checked = topology.check(change).and_then(|()| topology.check_majorities([], change, factors));
+    let why = match checked {
+        Ok(()) => "the voters did not decide on it in time".into(),
+        Err(refused) => refused.to_string(),
+    };
     tracing::warn!(?change, by, why, "a requested change was dropped");
-    let member = change.member().and_then(|id| topology.member(id)).map_or("", |member| &member.name);
-    history.note(EventKind::Refused, member, &why, by);
+
+    let member = change.member().and_then(|id| topology.member(id));
+    let name = member.map_or("", |member| &member.name);
+    history.note(EventKind::Refused, name, &why, by);
 }
 
-/// Why the request of the empty node with this name is not carried out yet.
-fn obstacle(topology: &Topology, name: &str, is_down: impl Fn(NodeId) -> bool) -> String {
+/// Explains to the empty node with this name why it has not been admitted yet.
+fn why_join_waits(topology: &Topology, name: &str, is_down: impl Fn(NodeId) -> bool) -> String {
     let mut down: Vec<&str> = topology
         .voters()
         .iter()
         .filter(|voter| is_down(**voter))
         .filter_map(|voter| topology.member(*voter).map(|member| member.name.as_str()))
         .collect();
-    if 2 * down.len() < topology.voters().len() {
+    let is_majority_up = 2 * down.len() < topology.voters().len();
+    if is_majority_up {
         return "the voters have not decided yet; if that lasts, `rondo status` says what they need".into();
     }
+
     down.sort_unstable();
+    let remark = if down.contains(&name) {
+        format!("This node has the name of {name}, but not its disk. ")
+    } else {
+        String::new()
+    };
     format!(
         "no majority of the voters is left. {}Start nodes with the disks of {down}. If those disks are permanently \
          lost, run `rondo recover --lost {down}` against a member that is up",
-        if down.contains(&name) {
-            format!("This node has the name of {name}, but not its disk. ")
-        } else {
-            String::new()
-        },
+        remark,
         down = down.join(",")
     )
 }

@@ -1,6 +1,12 @@
-//! The time that the members agree on. A single wrong clock must not decide that a value has expired.
+//! Finds the time that the members agree on, so that a single wrong clock cannot decide that a value has expired.
 //!
-//! A clock is kept as its origin: what it showed at the zero of this node's monotonic clock, in µs since 1970.
+//! Members report their wall clocks in every gossip exchange. [`Member::agree_on_time`] then picks the median of all
+//! clocks and passes it to the store. A time is *confirmed* once a majority of the clocks has agreed on it. A node that
+//! has no confirmed time yet also asks the other members for theirs ([`Member::ask_for_time`]).
+//!
+//! A clock is stored as its *origin*: the time that it showed when this node's monotonic clock was zero, in µs since
+//! 1970. An origin stays constant while the clock runs, so reports from different moments can be compared, and a member
+//! that has gone silent still counts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,136 +21,208 @@ use super::member::Member;
 use super::topology::ASK_INTERVAL;
 use crate::time::SystemClock;
 
-/// A member that was paused can tell an old time. So an earlier origin counts only if it lasts this long.
-const CONFIRM_AFTER: Duration = Duration::from_secs(2);
+/// A member that was paused can report an old time. So a clock counts as set back only if it stays back for this long.
+const SET_BACK_AFTER: Duration = Duration::from_secs(2);
 /// Clocks agree if they are at most this far apart, in µs: each may be wrong by a second.
 const AGREEMENT_US: u64 = 2_000_000;
-/// An answer that takes longer says too little about the time, in µs.
-const ANSWER_US_MAX: u64 = 1_000_000;
+/// A response with a longer round trip says too little about the time, in µs.
+const ROUND_TRIP_US_MAX: u64 = 1_000_000;
 
-/// The wall clocks of the other members, as they told them.
+/// The wall clocks of the other members, as they have reported them.
 #[derive(Debug, Default)]
 pub(super) struct MemberClocks {
-    told: BTreeMap<NodeId, Told>,
-    /// The origin on which a majority has agreed, as this node has seen or another member has told it.
+    reported: BTreeMap<NodeId, ReportedClock>,
+    /// The origin on which a majority has agreed. This node has either seen that itself, or heard it from a member.
     confirmed_us: Option<u64>,
     next_ask: Duration,
 }
 
+/// The wall clock of one member.
 #[derive(Debug, Default)]
-struct Told {
+struct ReportedClock {
     origin_us: u64,
-    /// Since when all answers have proved an earlier origin, and the latest of these origins.
-    earlier: Option<(Duration, u64)>,
+    /// Set while the clock seems to have been set back, until [`SET_BACK_AFTER`] has passed.
+    set_back: Option<SetBack>,
 }
 
+/// An unbroken series of responses that have each proved an origin earlier than the one in use.
+#[derive(Debug)]
+struct SetBack {
+    since: Duration,
+    /// The latest of the origins in these responses.
+    origin_us: u64,
+}
+
+/// The origin of a clock that shows `wall_us` at the monotonic time `now`.
 fn origin_us(wall_us: u64, now: Duration) -> u64 {
     wall_us.saturating_sub(now.as_micros() as u64)
 }
 
+/// What a clock with this origin shows at the monotonic time `now`.
 fn time_us(origin_us: u64, now: Duration) -> u64 {
     origin_us.saturating_add(now.as_micros() as u64)
 }
 
 impl MemberClocks {
-    /// Notes the wall clock of a member. A member that has just started may not tell it yet.
+    /// Notes the wall clock of a member. `round_trip_us` is set if the message is a response to this node's request.
     ///
-    /// A late message looks like a clock that was set back. So only an answer can show that, because it is no older than
-    /// its `round_trip_us`.
+    /// A delayed message looks like a clock that was set back. Only a response can tell the two apart, because it is no
+    /// older than its round trip.
     pub(super) fn hear(&mut self, from: NodeId, wall_us: u64, round_trip_us: Option<u64>, now: Duration) {
+        // A member that has just started may not report its clock yet.
         if wall_us == 0 {
             return;
         }
-        let (told, least_us) = (self.told.entry(from).or_default(), origin_us(wall_us, now));
-        if least_us.saturating_add(round_trip_us.unwrap_or(0)) >= told.origin_us {
-            *told = Told { origin_us: told.origin_us.max(least_us), earlier: None };
-        } else if round_trip_us.is_some() {
-            let (since, latest_us) = told.earlier.take().unwrap_or((now, 0));
-            if now >= since + CONFIRM_AFTER {
-                told.origin_us = latest_us.max(least_us);
-            } else {
-                told.earlier = Some((since, latest_us.max(least_us)));
-            }
+        let clock = self.reported.entry(from).or_default();
+
+        // The message took some time to arrive, so the true origin is this one or a later one.
+        let heard_us = origin_us(wall_us, now);
+        let fits_known_origin = heard_us.saturating_add(round_trip_us.unwrap_or(0)) >= clock.origin_us;
+        if fits_known_origin {
+            clock.origin_us = clock.origin_us.max(heard_us);
+            clock.set_back = None;
+            return;
+        }
+
+        // A request may have been delayed for any length of time.
+        if round_trip_us.is_none() {
+            return;
+        }
+
+        let mut set_back = clock.set_back.take().unwrap_or(SetBack { since: now, origin_us: 0 });
+        set_back.origin_us = set_back.origin_us.max(heard_us);
+        if now >= set_back.since + SET_BACK_AFTER {
+            clock.origin_us = set_back.origin_us;
+        } else {
+            clock.set_back = Some(set_back);
         }
     }
 
-    /// Returns the time to follow. Once most members have told their clocks, also returns a time that they and this node have
-    /// reached. `others` is sorted.
+    /// Returns the time that this node should follow. Once it knows the clocks of a majority, it also returns a time
+    /// that both that majority and this node have reached.
     ///
-    /// Of the clocks that may be the median of all, this node follows the one that is nearest to the confirmed time. So
-    /// only a majority moves that time.
+    /// `others` are the other members, sorted, and `own_us` is this node's wall clock.
     fn agree(&mut self, others: &[NodeId], own_us: u64, now: Duration) -> (ClusterTime, Option<u64>) {
-        self.told.retain(|node, _| others.binary_search(node).is_ok());
-        let mut origins = Vec::from_iter(self.told.values().map(|told| told.origin_us).chain([origin_us(own_us, now)]));
+        self.reported.retain(|node, _| others.binary_search(node).is_ok());
+        let own_origin_us = origin_us(own_us, now);
+        let mut origins = Vec::from_iter(self.origins().chain([own_origin_us]));
         origins.sort_unstable();
+
+        // The unknown clocks could lie on either side of the known ones, so several clocks may be the median of all.
+        // Each known clock beyond a majority rules out one more at each end. Without a majority, none is ruled out.
         let majority = others.len().div_ceil(2) + 1;
-        let medians = origins.len().checked_sub(majority).map(|spare| &origins[spare..majority]);
-        let possible = medians.unwrap_or(&origins);
-        let (earliest, latest) = (possible[0], possible[possible.len() - 1]);
-        if let Some(medians) = medians {
-            let agreed = (latest - earliest <= AGREEMENT_US).then(|| medians[(medians.len() - 1) / 2]);
-            let before =
-                if mutant("follows the earlier clock") { Some(earliest) } else { self.confirmed_us.or(agreed) };
-            self.confirmed_us = before.and_then(|before| medians.iter().copied().min_by_key(|it| it.abs_diff(before)));
+        let knows_majority = origins.len() >= majority;
+        let candidates = if knows_majority { &origins[origins.len() - majority..majority] } else { &origins[..] };
+        let earliest = candidates[0];
+        let latest = candidates[candidates.len() - 1];
+
+        let mut reached_us = None;
+        if knows_majority {
+            self.update_confirmed(candidates);
+            reached_us = Some(own_us.min(time_us(earliest, now)));
         }
-        let time = match self.confirmed_us {
-            _ if others.is_empty() => ClusterTime::Own,
-            Some(origin_us) => ClusterTime::Confirmed(time_us(origin_us, now)),
-            None if self.told.is_empty() => ClusterTime::Unknown,
-            None => ClusterTime::Between(time_us(earliest, now), time_us(latest, now)),
+
+        let time = if others.is_empty() {
+            ClusterTime::Own
+        } else if let Some(confirmed_us) = self.confirmed_us {
+            ClusterTime::Confirmed(time_us(confirmed_us, now))
+        } else if self.reported.is_empty() {
+            ClusterTime::Unknown
+        } else {
+            ClusterTime::Between(time_us(earliest, now), time_us(latest, now))
         };
-        (time, medians.map(|_| own_us.min(time_us(earliest, now))))
+        (time, reached_us)
+    }
+
+    /// Moves the confirmed origin to the nearest of the `candidates`, which are the sorted origins that may be the
+    /// median of all clocks. So only a majority can move the confirmed time.
+    fn update_confirmed(&mut self, candidates: &[u64]) {
+        let earliest = candidates[0];
+        let latest = candidates[candidates.len() - 1];
+
+        // A time is first confirmed when all candidates agree.
+        let mut target_us = self.confirmed_us;
+        if target_us.is_none() && latest - earliest <= AGREEMENT_US {
+            target_us = Some(candidates[(candidates.len() - 1) / 2]);
+        }
+        if mutant("follows the earlier clock") {
+            target_us = Some(earliest);
+        }
+
+        if let Some(target_us) = target_us {
+            self.confirmed_us = candidates.iter().copied().min_by_key(|origin_us| origin_us.abs_diff(target_us));
+        }
+    }
+
+    /// The origins of the other members' clocks.
+    fn origins(&self) -> impl Iterator<Item = u64> {
+        self.reported.values().map(|clock| clock.origin_us)
     }
 }
 
 impl Member {
-    /// Puts the time of most members into force.
+    /// Tells the store the time that most members agree on, and the times of the slowest and the fastest clock.
     pub(super) fn agree_on_time(&mut self) {
         let members = self.chain.in_force.members().iter().map(|member| member.id);
         let others = Vec::from_iter(members.filter(|&id| id != self.task.this.id));
-        let (now, store) = (self.now(), &self.task.store);
+        let now = self.now();
+        let store = &self.task.store;
+
         let (time, reached_us) = self.clocks.agree(&others, SystemClock.now_us(), now);
-        reached_us.into_iter().for_each(|reached_us| store.set_agreed_time(reached_us));
+        if let Some(reached_us) = reached_us {
+            store.set_agreed_time(reached_us);
+        }
         store.clock().follow(time);
-        let slowest_us = self.clocks.told.values().map(|told| told.origin_us).min();
-        store.clock().note_slowest(slowest_us.map_or(u64::MAX, |origin_us| time_us(origin_us, now)));
-        let fastest_us = self.clocks.told.values().map(|told| told.origin_us).max();
-        // The others count this machine's clock even if this node corrects it, and all must find the same time.
-        let fastest_us = fastest_us.map_or(0, |origin_us| time_us(origin_us, now)).max(SystemClock.now_us());
+
+        let slowest_us = self.clocks.origins().min().map(|origin_us| time_us(origin_us, now));
+        store.clock().note_slowest(slowest_us.unwrap_or(u64::MAX));
+
+        // All members must find the same fastest clock. The others count this machine's clock as it is, even if this
+        // node corrects it, so this node counts it too.
+        let fastest_other_us = self.clocks.origins().max().map(|origin_us| time_us(origin_us, now));
+        let fastest_us = fastest_other_us.unwrap_or(0).max(SystemClock.now_us());
         store.clock().note_fastest(fastest_us);
     }
 
-    /// Whether this node has no confirmed time, and can ask for one.
+    /// Whether this node has no confirmed time, and the cluster version lets it ask for one.
     pub(super) fn seeks_time(&self) -> bool {
         self.clocks.confirmed_us.is_none() && self.topology().cluster_version() >= ClusterVersion::CONFIRMED_TIME
     }
 
     /// Asks other members for the time until it is confirmed. Must be called often.
     pub(super) fn ask_for_time(&mut self, now: Duration) {
-        if self.seeks_time() && now >= self.clocks.next_ask {
-            self.clocks.next_ask = now + ASK_INTERVAL;
-            for member in self.chain.members_to_ask(self.task.this.id) {
-                self.call_member(member, Message::AskTime(now.as_micros() as u64));
-            }
+        if !self.seeks_time() || now < self.clocks.next_ask {
+            return;
+        }
+
+        self.clocks.next_ask = now + ASK_INTERVAL;
+        for member in self.chain.members_to_ask(self.task.this.id) {
+            self.call_member(member, Message::AskTime(now.as_micros() as u64));
         }
     }
 
+    /// Responds to a member that asks for the time.
     pub(super) fn answer_time(&self) -> Message {
         let confirmed_us = self.clocks.confirmed_us.map(|origin_us| time_us(origin_us, self.now()));
         Message::Time { wall_us: SystemClock.now_us(), confirmed_us }
     }
 
-    /// Takes the answer to a question that this node has asked at `asked_us`.
-    pub(super) fn on_time(&mut self, from: NodeId, asked_us: u64, answer: &Message) {
-        let (now, &Message::Time { wall_us, confirmed_us }) = (self.now(), answer) else { return };
+    /// Takes the response to a request for the time, which this node sent at the monotonic time `asked_us`.
+    pub(super) fn on_time_response(&mut self, from: NodeId, asked_us: u64, response: &Message) {
+        let now = self.now();
+        let &Message::Time { wall_us, confirmed_us } = response else { return };
         let round_trip_us = (now.as_micros() as u64).saturating_sub(asked_us);
-        if round_trip_us > ANSWER_US_MAX {
+        if round_trip_us > ROUND_TRIP_US_MAX {
             return;
         }
-        if let (None, Some(confirmed_us)) = (self.clocks.confirmed_us, confirmed_us) {
+
+        if self.clocks.confirmed_us.is_none()
+            && let Some(confirmed_us) = confirmed_us
+        {
             reached("confirmed times taken over");
             self.clocks.confirmed_us = Some(origin_us(confirmed_us, now));
         }
+
         self.clocks.hear(from, wall_us, Some(round_trip_us), now);
         self.agree_on_time();
     }
@@ -211,7 +289,7 @@ mod tests {
         let messages = [(0, 0), (1, 1), (60, 59_000_000), (61, 0), (62, DAY_US), (63, DAY_US), (64, DAY_US)];
         let behind = messages.map(|(second, behind_us)| {
             clocks.hear(NodeId(2), NOW_US + second * 1_000_000 - behind_us, Some(0), Duration::from_secs(second));
-            NOW_US - clocks.told[&NodeId(2)].origin_us
+            NOW_US - clocks.reported[&NodeId(2)].origin_us
         });
         assert_eq!(behind, [0, 0, 1, 0, 0, 0, DAY_US]);
     }
@@ -224,7 +302,7 @@ mod tests {
             let round_trip_us = (second > 30).then_some(3_100_000);
             clocks.hear(NodeId(2), NOW_US + (second - 3) * 1_000_000, round_trip_us, Duration::from_secs(second));
         }
-        assert_eq!(clocks.told[&NodeId(2)].origin_us, NOW_US);
+        assert_eq!(clocks.reported[&NodeId(2)].origin_us, NOW_US);
     }
 
     #[test]

@@ -1,78 +1,97 @@
-//! Stores state before the membership task acts on it. The disk may hang, so the file thread does the writing.
+//! Stores a state, such as a vote, before the membership task acts on it.
 //!
-//! Each state has one write under way at a time. All changes that arrive meanwhile go together in the next one.
+//! The disk may hang, so the task never writes a file itself. It hands the write to the file thread, goes on with other
+//! events, and continues when the write has ended. A typical use is:
+//!
+//! 1. A state machine handles a request, which changes its state and yields a response.
+//! 2. The task calls [`HasDurableState::once_durable`] with a callback that sends the response.
+//! 3. The file thread writes the state, and the task then runs the callback.
+//!
+//! Each kind of state implements [`Durable`], and has at most one write under way. All changes that arrive during that
+//! write go together in the next one.
+//!
+//! The type parameter `H` is the *holder*: the part of the task that contains the state.
 
 use std::time::Duration;
 
+use rondo_gossip::Message;
 use rondo_storage::store::DirectoryError;
 
 use super::Continuation;
 use crate::membership::files::Files;
 
-/// Maximum number of answers that wait for the next write of a state. Further requests are declined, and sent again.
+/// Maximum number of responses that wait for the next write of a state. Further requests are declined, and their
+/// senders retry.
 const WAITING_MAX: usize = 256;
 /// Pause after a failed write.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Writes a state on the file thread, and returns it.
+/// A job for the file thread, which writes a copy of a state and returns that copy.
 pub(super) type Save<T> = Box<dyn FnOnce(&mut Files) -> Result<T, DirectoryError> + Send>;
-type Then<O> = Box<dyn FnOnce(&mut O, Result<(), String>) + Send>;
+/// A callback that waits for a write. It gets the error message if the write has failed.
+type AfterWrite<H> = Box<dyn FnOnce(&mut H, Result<(), String>) + Send>;
 
-/// A state that `O` must not forget.
-pub(super) trait Durable<O>: Send + Sized + 'static {
+/// A state that its holder must not forget in a crash.
+pub(super) trait Durable<H>: Send + Sized + 'static {
     /// Names the state in the log.
     const NAME: &str;
 
-    fn writes(holder: &mut O) -> &mut Writes<Self, O>;
+    /// Where the holder tracks the writes of this state.
+    fn writes(holder: &mut H) -> &mut Writes<Self, H>;
 
-    /// The write of the present state. `None` if that is on disk.
-    fn unsaved(holder: &mut O) -> Option<Save<Self>>;
+    /// Returns the job that writes the current state. `None` if the current state is already on disk.
+    fn unsaved(holder: &mut H) -> Option<Save<Self>>;
 
-    /// Acts on the state that is now on disk, before any answer is sent.
-    fn on_stored(_owner: &mut O, _before: Option<Self>) {}
+    /// Acts on the state that is now on disk, before any response is sent. `_before` is the state that it has replaced.
+    fn on_stored(_holder: &mut H, _before: Option<Self>) {}
 
-    /// Returns true if the owner goes back to the stored state after a failed write. Otherwise the write is repeated.
-    fn withdraw(_owner: &mut O) -> bool {
+    /// Called after a failed write. Returns true if the holder has gone back to the state on disk. Otherwise the write
+    /// is retried.
+    fn withdraw(_holder: &mut H) -> bool {
         false
     }
 }
 
-/// Progress of a state on its way to the disk.
-pub(super) struct Writes<T, O> {
+/// The progress of one state on its way to the disk.
+pub(super) struct Writes<T, H> {
     /// The state on disk, if there is one.
     pub(super) durable: Option<T>,
     pub(super) is_writing: bool,
-    /// Until this time, only a state for which an answer waits is written, because the last write has failed.
+    /// The end of the pause after a failed write. During the pause, the state is written only if a response waits for
+    /// it.
     pub(super) paused_until: Duration,
-    waiting: Vec<Then<O>>,
+    /// The callbacks that wait for the next write. Those of the write under way travel with that write.
+    waiting: Vec<AfterWrite<H>>,
 }
 
-impl<T, O> Writes<T, O> {
+impl<T, H> Writes<T, H> {
     pub(super) fn new(durable: Option<T>) -> Self {
         Self { durable, is_writing: false, paused_until: Duration::ZERO, waiting: Vec::new() }
     }
 
-    /// A copy of the state, unless it is the one on disk.
+    /// Returns a copy of `state`, unless it equals the state on disk.
     pub(super) fn changed(&self, state: &T) -> Option<T>
     where
         T: Clone + PartialEq,
     {
-        (self.durable.as_ref() != Some(state)).then(|| state.clone())
+        if self.durable.as_ref() == Some(state) { None } else { Some(state.clone()) }
     }
 
+    /// Whether no further response can wait for the next write.
     pub(super) fn is_full(&self) -> bool {
         self.waiting.len() >= WAITING_MAX
     }
 }
 
-/// A part of the task that has durable states.
+/// A holder of durable states. It provides the time and the file thread, and gets the methods that store its states.
 pub(super) trait HasDurableState: Sized + 'static {
     fn now(&self) -> Duration;
 
-    /// Runs a job on the file thread, in the order of the calls. The task continues with what the job returns.
+    /// Runs a job on the file thread, in the order of the calls. The task then runs the continuation that the job
+    /// returns.
     fn on_file_thread(&self, job: impl FnOnce(&mut Files) -> Continuation<Self> + Send + 'static);
 
-    /// Runs `write` on the file thread. Then continues with `then` on the task.
+    /// Runs `write` on the file thread, and afterwards `then` on the task.
     fn write<T: Send + 'static>(
         &self,
         write: impl FnOnce(&mut Files) -> Result<T, DirectoryError> + Send + 'static,
@@ -84,40 +103,85 @@ pub(super) trait HasDurableState: Sized + 'static {
         });
     }
 
-    /// Continues with `then` once the present state is durable, or could not be written; at once if it is unchanged.
+    /// Calls `then` once the current state `T` is durable, or could not be written. If there is nothing to write or to
+    /// wait for, the call happens at once.
     fn once_durable<T: Durable<Self>>(&mut self, then: impl FnOnce(&mut Self, Result<(), String>) + Send + 'static) {
         if T::writes(self).is_full() {
-            return then(self, Err("the disk is too slow to store the state that the response depends on".into()));
+            then(self, Err("the disk is too slow to store the state that the response depends on".into()));
+            return;
         }
+
         T::writes(self).waiting.push(Box::new(then));
         self.store::<T>();
     }
 
-    /// Writes the present state, if that is due.
+    /// Begins to write the current state `T`, if it has changed and a write may begin now.
     fn store<T: Durable<Self>>(&mut self) {
-        let (now, writes) = (self.now(), T::writes(self));
-        if writes.is_writing || writes.waiting.is_empty() && now < writes.paused_until {
+        let now = self.now();
+        let writes = T::writes(self);
+
+        // The write under way calls this function again when it ends.
+        if writes.is_writing {
             return;
         }
-        let mut waiting = std::mem::take(&mut writes.waiting);
-        let Some(save) = T::unsaved(self) else { return waiting.into_iter().for_each(|then| then(self, Ok(()))) };
-        T::writes(self).is_writing = true;
-        self.write(save, move |holder, written| {
-            let (now, writes) = (holder.now(), T::writes(holder));
-            writes.is_writing = false;
-            writes.paused_until = if written.is_ok() { now } else { now + RETRY_PAUSE };
-            let before = written.map(|state| writes.durable.replace(state));
-            let written = before.map(|before| T::on_stored(holder, before)).map_err(|error| error.to_string());
-            if let Err(error) = &written {
-                tracing::error!(%error, "{} could not be stored", T::NAME);
-                // Later changes build on those that are withdrawn, so they fail with them.
-                if T::withdraw(holder) {
-                    waiting.append(&mut T::writes(holder).waiting);
-                }
+        if now < writes.paused_until && writes.waiting.is_empty() {
+            return;
+        }
+
+        let waiting = std::mem::take(&mut writes.waiting);
+        let Some(save) = T::unsaved(self) else {
+            for then in waiting {
+                then(self, Ok(()));
             }
-            waiting.into_iter().for_each(|then| then(holder, written.clone()));
-            holder.store::<T>();
-        });
+            return;
+        };
+
+        T::writes(self).is_writing = true;
+        self.write(save, move |holder, written| finish_write(holder, written, waiting));
+    }
+}
+
+/// Takes the result of a write, runs the callbacks that waited for it, and begins the next write if one is needed.
+fn finish_write<T: Durable<H>, H: HasDurableState>(
+    holder: &mut H,
+    written: Result<T, DirectoryError>,
+    mut waiting: Vec<AfterWrite<H>>,
+) {
+    let now = holder.now();
+    let writes = T::writes(holder);
+    writes.is_writing = false;
+
+    let result = match written {
+        Ok(state) => {
+            writes.paused_until = now;
+            let before = writes.durable.replace(state);
+            T::on_stored(holder, before);
+            Ok(())
+        }
+        Err(error) => {
+            writes.paused_until = now + RETRY_PAUSE;
+            let error = error.to_string();
+            tracing::error!(%error, "{} could not be stored", T::NAME);
+
+            // Changes that arrived during the write build on the ones that are withdrawn, so they fail with them.
+            if T::withdraw(holder) {
+                waiting.append(&mut T::writes(holder).waiting);
+            }
+            Err(error)
+        }
+    };
+
+    for then in waiting {
+        then(holder, result.clone());
+    }
+    holder.store::<T>();
+}
+
+/// Returns `response` if the state that it depends on was stored, and a refusal otherwise.
+pub(super) fn response_if_stored(response: Message, written: Result<(), String>) -> Message {
+    match written {
+        Ok(()) => response,
+        Err(why) => Message::Declined(why),
     }
 }
 

@@ -1,6 +1,14 @@
-//! What the node must remember of its cluster, in small files of the data directory.
+//! The small JSON files in the data directory in which a node remembers its cluster.
+//!
+//! [`Files`] reads them when the node starts. It then moves to the thread of a [`FileWriter`], where the membership
+//! task's writes run. Each file is replaced atomically, but the process can end between two files. So the order of the
+//! writes matters, and the functions that read the files complete or ignore a change that was cut short.
+//!
+//! The directory also has a *format* number, and a release refuses to start on a format that it does not know. This
+//! file raises the format with the cluster version, and while this node has pledged to run no earlier release (G18).
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use rondo_gossip::bootstrap::Admission;
@@ -9,37 +17,50 @@ use rondo_gossip::decisions::{AcceptorState, Decided};
 use rondo_gossip::{BootstrapRecord, BootstrapState, Entry, NodeInfo};
 use rondo_ring::{ClusterVersion, Epoch, NodeId, Topology};
 use rondo_storage::store::{DataDirectory, DirectoryError, SEEDS_FILE};
+use rustix::fs::{Mode, chmod, stat};
 use tokio::sync::mpsc;
 
 use crate::catalogue::amendments::Amendments;
 
+/// The bootstrap state: whether this node belongs to a cluster, and how that cluster began.
 pub(crate) const BOOTSTRAP_FILE: &str = "cluster.json";
+/// The latest decided topology that this node knows, and its votes on the next one.
 const TOPOLOGY: &str = "topology.json";
+/// The epoch of the last topology for which this node has removed old rows (`install.rs`).
 const INSTALLED: &str = "installed.json";
-const HELD: &str = "upgrade.json";
+/// The cluster version at which an operator holds an upgrade.
+const UPGRADE_HOLD: &str = "upgrade.json";
+/// The members' records, which have their addresses.
 pub(crate) const MEMBERS: &str = "members.json";
+/// The bucket properties and access tokens of a cluster that has no catalogue yet.
 const REGISTRY: &str = "buckets.json";
+/// The three parts of a [`StoredCatalogue`].
 const CATALOGUE: &str = "catalogue.json";
 const CATALOGUE_BASE: &str = "catalogue-base.json";
 const AMENDMENTS: &str = "catalogue-amendments.json";
+/// The addresses on which this process listens.
 const ADDRESSES: &str = "addresses.json";
 
 /// The cluster's files in a data directory.
 pub(crate) struct Files {
     directory: Arc<DataDirectory>,
-    /// The founding state on disk. Most steps of the state machine do not change it, and then nothing is written.
-    bootstrap_record: BootstrapState,
+    /// The bootstrap state on disk. Most steps of the state machine do not change it, and then nothing is written.
+    bootstrap_state: BootstrapState,
     /// The topology and this node's votes on disk. `None` if the node has never voted.
     topology: Option<AcceptorState<Topology>>,
-    /// The format of the directory. `None` after a failed write, which may have changed it.
+    /// The format of the directory. `None` after a failed write, which may or may not have changed it.
     format: Option<u32>,
 }
 
-/// The latest edition of the catalogue that this node knows, with its base, and the votes on the next one.
+/// The catalogue as this node stores it.
 #[derive(Clone)]
 pub(crate) struct StoredCatalogue {
+    /// The latest decided value (*edition*) that this node knows, and its votes on the next one. An edition holds only
+    /// the recent changes.
     pub(crate) votes: AcceptorState<Edition>,
+    /// The older entries, which many editions share.
     pub(crate) base: Arc<Base>,
+    /// The entries that this node keeps in force although voters with old disks have lost them (G25).
     pub(crate) amendments: Amendments,
 }
 
@@ -57,7 +78,7 @@ struct Addresses {
     peer_addr: String,
 }
 
-/// The founding state that release 167efcc has stored for a node that took the place of a lost member.
+/// The bootstrap state as release 167efcc stores it for a node that takes the place of a lost member.
 #[derive(serde::Serialize, serde::Deserialize)]
 enum EarlierBootstrap {
     /// The place is taken once `node.json` has the id `node`.
@@ -68,101 +89,139 @@ enum EarlierBootstrap {
     },
 }
 
+/// Reads the bootstrap state, in its present form or as an [`EarlierBootstrap`].
 pub(crate) fn read_bootstrap(directory: &DataDirectory) -> Result<BootstrapState, DirectoryError> {
-    match directory.get_record(BOOTSTRAP_FILE) {
-        Err(damaged @ DirectoryError::Damaged { .. }) => {
-            let Ok(Some(EarlierBootstrap::Claimed { bootstrap_record, node })) = directory.get_record(BOOTSTRAP_FILE)
-            else {
-                return Err(damaged);
-            };
-            Ok(if node == directory.node() { BootstrapState::Formed(bootstrap_record) } else { BootstrapState::Free })
+    let damaged = match directory.get_record(BOOTSTRAP_FILE) {
+        Ok(state) => return Ok(state.unwrap_or_default()),
+        Err(damaged @ DirectoryError::Damaged { .. }) => damaged,
+        Err(error) => return Err(error),
+    };
+
+    // A file in the earlier form looks damaged.
+    let Ok(Some(EarlierBootstrap::Claimed { bootstrap_record, node })) = directory.get_record(BOOTSTRAP_FILE) else {
+        return Err(damaged);
+    };
+    if node == directory.node() { Ok(BootstrapState::Formed(bootstrap_record)) } else { Ok(BootstrapState::Free) }
+}
+
+/// Reads the topology and this node's votes.
+fn read_topology(
+    directory: &DataDirectory,
+    bootstrap_state: &BootstrapState,
+) -> Result<Option<AcceptorState<Topology>>, DirectoryError> {
+    let read = directory.get_record(TOPOLOGY);
+
+    // If a node without a cluster has the file, an earlier process ended before it had finished joining.
+    let bootstrap_record = match bootstrap_state {
+        BootstrapState::Formed(bootstrap_record) => bootstrap_record,
+        BootstrapState::Free | BootstrapState::Accepted(_) => return Ok(None),
+    };
+
+    match read {
+        // The other members know the present topology, but this node's votes are lost.
+        Err(error @ DirectoryError::Damaged { .. }) => {
+            tracing::error!(%error, "this node starts from the cluster's initial topology, and does not vote");
+            let initial = bootstrap_record.topology().map_err(|_| error)?;
+            Ok(Some(AcceptorState { lacks_votes: true, ..AcceptorState::new(initial) }))
         }
-        read => Ok(read?.unwrap_or_default()),
+        read => read,
     }
 }
 
 impl Files {
-    /// Reads the files. A directory that is bound to a cluster but has lost the record of its founding is refused. It
-    /// would otherwise take part in founding another cluster.
+    /// Reads the bootstrap state and the topology.
+    ///
+    /// A directory that is bound to a cluster but has lost its bootstrap record is refused. The node would otherwise
+    /// take part in bootstrapping another cluster.
     pub(crate) fn open(directory: Arc<DataDirectory>) -> Result<Self, DirectoryError> {
-        let bootstrap_record = read_bootstrap(&directory)?;
-        match (&bootstrap_record, directory.cluster()) {
-            // Repeats the second step of `save_bootstrap`, in case the process ended between the two.
-            (BootstrapState::Formed(bootstrap_record), _) => directory.join(bootstrap_record.cluster)?,
-            (_, Some(cluster)) => {
-                let reason =
-                    format!("it does not name the cluster {cluster:032x}, which the data directory belongs to");
-                return Err(DirectoryError::Damaged { path: directory.path().join(BOOTSTRAP_FILE), reason });
-            }
-            (_, None) => {}
+        let bootstrap_state = read_bootstrap(&directory)?;
+        let bound_cluster = directory.cluster();
+        if let BootstrapState::Formed(bootstrap_record) = &bootstrap_state {
+            // This repeats the last write of `save_bootstrap`, in case the process ended just before it.
+            directory.join(bootstrap_record.cluster)?;
+        } else if let Some(cluster) = bound_cluster {
+            let reason = format!("it does not name the cluster {cluster:032x}, which the data directory belongs to");
+            return Err(DirectoryError::Damaged { path: directory.path().join(BOOTSTRAP_FILE), reason });
         }
-        let topology = match (directory.get_record(TOPOLOGY), &bootstrap_record) {
-            // The other members know the present topology, but this node's votes are lost.
-            (Err(error @ DirectoryError::Damaged { .. }), BootstrapState::Formed(bootstrap_record)) => {
-                tracing::error!(%error, "this node starts from the cluster's initial topology, and does not vote");
-                let known = bootstrap_record.topology().map_err(|_| error)?;
-                Some(AcceptorState { lacks_votes: true, ..AcceptorState::new(known) })
-            }
-            // The process ended before this node had joined the cluster of this topology.
-            (_, BootstrapState::Free | BootstrapState::Accepted(_)) => None,
-            (read, _) => read?,
-        };
-        let mut files = Self { format: Some(directory.format()?), directory, bootstrap_record, topology };
-        // The process may have ended between a change of the format and that of the topology.
+
+        let topology = read_topology(&directory, &bootstrap_state)?;
+        let format = Some(directory.format()?);
+        let mut files = Self { directory, bootstrap_state, topology, format };
+
+        // The process may have ended between changing the format and changing the topology.
         files.lower_format()?;
         Ok(files)
     }
 
-    /// Locks out the releases that do not know this version. It comes before anything of that version is stored.
+    /// Locks out the releases that do not support this cluster version. Must be called before anything of that version
+    /// is stored.
     fn raise_format(&mut self, version: ClusterVersion) -> Result<(), DirectoryError> {
-        let format = self.format.map_or_else(|| self.directory.format(), Ok)?;
-        self.set_format(format.max(version.directory_format()))
+        let current = match self.format {
+            Some(format) => format,
+            None => self.directory.format()?,
+        };
+        self.set_format(current.max(version.directory_format()))
     }
 
-    /// Opens the way back after a pledge has ended (G20). A state that may be incomplete does not show that.
+    /// Sets the format to what the stored topology and votes need. After a pledge has ended without an upgrade, this
+    /// lets earlier releases run again (G20).
     fn lower_format(&mut self) -> Result<(), DirectoryError> {
-        let needed = self.topology.as_ref().filter(|state| !state.lacks_votes).map(AcceptorState::version_needed);
-        needed.map_or(Ok(()), |version| self.set_format(version.directory_format()))
+        let Some(votes) = &self.topology else { return Ok(()) };
+
+        // Votes that may be incomplete do not show that the pledge has ended.
+        if votes.lacks_votes {
+            return Ok(());
+        }
+        self.set_format(votes.version_needed().directory_format())
     }
 
     fn set_format(&mut self, format: u32) -> Result<(), DirectoryError> {
-        if self.format.take() != Some(format) {
-            self.directory.set_format(format)?;
+        if self.format == Some(format) {
+            return Ok(());
         }
+
+        // If the write fails, the format on disk is unknown.
+        self.format = None;
+        self.directory.set_format(format)?;
         self.format = Some(format);
         Ok(())
     }
 
     /// The highest version at which an operator has held the cluster.
-    pub(crate) fn held(&self) -> Result<Option<ClusterVersion>, DirectoryError> {
-        Ok(self.directory.get_record(HELD)?.flatten())
+    pub(crate) fn upgrade_hold(&self) -> Result<Option<ClusterVersion>, DirectoryError> {
+        Ok(self.directory.get_record(UPGRADE_HOLD)?.flatten())
     }
 
-    /// Stores that version durably, in a file that earlier releases ignore.
-    pub(crate) fn save_held(&self, held: Option<ClusterVersion>) -> Result<(), DirectoryError> {
-        self.directory.put_record(HELD, &held)
+    /// Stores the upgrade hold durably, in a file that earlier releases ignore.
+    pub(crate) fn save_upgrade_hold(&self, held: Option<ClusterVersion>) -> Result<(), DirectoryError> {
+        self.directory.put_record(UPGRADE_HOLD, &held)
     }
 
-    /// The founding state on disk.
-    pub(crate) fn bootstrap_record(&self) -> &BootstrapState {
-        &self.bootstrap_record
+    /// The bootstrap state on disk.
+    pub(crate) fn bootstrap_state(&self) -> &BootstrapState {
+        &self.bootstrap_state
     }
 
-    /// Stores the founding state durably. Binds the directory to the cluster once it is formed.
+    /// Stores the bootstrap state durably. Binds the directory to the cluster once it is formed.
     pub(crate) fn save_bootstrap(&mut self, state: &BootstrapState) -> Result<(), DirectoryError> {
-        if *state == self.bootstrap_record {
+        if *state == self.bootstrap_state {
             return Ok(());
         }
+
         if let BootstrapState::Accepted(bootstrap_record) | BootstrapState::Formed(bootstrap_record) = state {
             self.raise_format(bootstrap_record.version)?;
         }
-        // The order matters. If the directory were bound first and the process then killed, a proposer would restart,
-        // withdraw its proposal, and found a cluster that its directory refuses.
+
+        // The state is stored before the directory is bound. In the other order:
+        // 1. The node that proposed the cluster binds its directory, and is killed.
+        // 2. It restarts, finds its proposal uncommitted, and withdraws it.
+        // 3. It bootstraps another cluster, which its directory refuses.
         self.directory.put_record(BOOTSTRAP_FILE, state)?;
         if let BootstrapState::Formed(bootstrap_record) = state {
             self.directory.join(bootstrap_record.cluster)?;
         }
-        self.bootstrap_record = state.clone();
+
+        self.bootstrap_state = state.clone();
         Ok(())
     }
 
@@ -177,35 +236,39 @@ impl Files {
             self.raise_format(state.version_needed())?;
             self.directory.put_record(TOPOLOGY, state)?;
             self.topology = Some(state.clone());
+
+            // This lets the simulator see what was stored.
             rondo_simulation::tell(|| state.clone());
         }
+
         self.lower_format()
     }
 
-    /// Stores what a new member was told of its cluster, durably. `save_bootstrap` comes next, and makes it a member.
+    /// Stores what a new member was told about its cluster, durably. The node becomes a member only with the call of
+    /// `save_bootstrap` that follows.
     pub(crate) fn save_admission(&mut self, admission: &Admission) -> Result<(), DirectoryError> {
         self.save_members(&admission.members)?;
         self.save_topology(&AcceptorState::new(admission.topology.clone()))
     }
 
-    /// The last topology for which this node has removed what was left of earlier times.
+    /// The epoch of the last topology for which this node has removed its old rows of the partitions that it receives.
     pub(crate) fn installed(&self) -> Result<Epoch, DirectoryError> {
         Ok(self.directory.get_record(INSTALLED)?.unwrap_or_default())
     }
 
-    /// Stores this epoch durably.
+    /// Stores the epoch that [`installed`](Self::installed) returns, durably.
     pub(crate) fn save_installed(&self, epoch: Epoch) -> Result<(), DirectoryError> {
         self.directory.put_record(INSTALLED, &epoch)
     }
 
-    /// Notes durably that this node is no member any more. The next start begins as a new node, which looks for the
+    /// Notes durably that this node is no longer a member. The next start begins as a new node, which looks for the
     /// cluster at these addresses.
     pub(crate) fn leave(&self, members: &[String]) -> Result<(), DirectoryError> {
         self.directory.put_record(SEEDS_FILE, &members)?;
         self.directory.leave()
     }
 
-    /// See [`DataDirectory::note_handed_over`].
+    /// Notes that other nodes have all data of this one. See [`DataDirectory::note_handed_over`].
     pub(crate) fn note_handed_over(&self) -> Result<(), DirectoryError> {
         self.directory.note_handed_over()
     }
@@ -228,28 +291,36 @@ impl Files {
     /// Reads the catalogue. `None` if this node has never had one.
     pub(crate) fn catalogue(&self) -> Result<Option<StoredCatalogue>, DirectoryError> {
         let votes: Option<AcceptorState<Edition>> = self.directory.get_record(CATALOGUE)?;
-        let with_base: Option<(AcceptorState<Edition>, Base)> = self.directory.get_record(CATALOGUE_BASE)?;
-        let (votes, base) = match (votes, with_base) {
+        let base_file: Option<(AcceptorState<Edition>, Base)> = self.directory.get_record(CATALOGUE_BASE)?;
+
+        // The base file also has the votes from the time when it was written.
+        let (votes, base) = match (votes, base_file) {
             (None, None) => return Ok(None),
-            (None, Some((first, base))) => (AcceptorState { lacks_votes: true, ..first }, base),
-            // The process ended between the two files.
-            (Some(votes), Some((first, base))) if votes.known.epoch() < first.known.epoch() => (first, base),
-            (Some(votes), with_base) => (votes, with_base.map(|(_, base)| base).unwrap_or_default()),
+            // No base is stored while it is empty.
+            (Some(votes), None) => (votes, Base::default()),
+            // The file of the votes is missing, and may have had later ones.
+            (None, Some((base_votes, base))) => (AcceptorState { lacks_votes: true, ..base_votes }, base),
+            // The process ended after it had written a new base, and before it wrote the votes.
+            (Some(votes), Some((base_votes, base))) if votes.known.epoch() < base_votes.known.epoch() => {
+                (base_votes, base)
+            }
+            (Some(votes), Some((_, base))) => (votes, base),
         };
         if !votes.known.rests_on(&base) {
             let reason = format!("it is missing, or older than {CATALOGUE}");
             return Err(DirectoryError::Damaged { path: self.directory.path().join(CATALOGUE_BASE), reason });
         }
+
         let amendments = self.directory.get_record(AMENDMENTS)?.unwrap_or_default();
         Ok(Some(StoredCatalogue { votes, base: Arc::new(base), amendments }))
     }
 
-    /// Stores the amendments durably. They come before the edition that needs them.
+    /// Stores the amendments durably. They must be stored before the edition that needs them.
     pub(crate) fn save_amendments(&self, amendments: &Amendments) -> Result<(), DirectoryError> {
         self.directory.put_record(AMENDMENTS, amendments)
     }
 
-    /// Stores a new base durably, with the first votes that need it.
+    /// Stores a new base durably, together with the first votes that need it.
     pub(crate) fn save_catalogue_base(&self, state: &StoredCatalogue) -> Result<(), DirectoryError> {
         self.directory.put_record(CATALOGUE_BASE, &(&state.votes, &*state.base))
     }
@@ -280,9 +351,9 @@ type Job = Box<dyn FnOnce(&mut Files) + Send>;
 impl FileWriter {
     /// Starts the thread. It ends after the writer is dropped and the submitted jobs are done.
     pub(crate) fn start(mut files: Files) -> io::Result<Self> {
-        let (jobs, mut given) = mpsc::unbounded_channel::<Job>();
+        let (jobs, mut submitted) = mpsc::unbounded_channel::<Job>();
         rondo_host::Thread::new()?.run("files", async move {
-            while let Some(job) = given.recv().await {
+            while let Some(job) = submitted.recv().await {
                 rondo_host::before_file().await;
                 job(&mut files);
             }
@@ -297,15 +368,23 @@ impl FileWriter {
     }
 }
 
-/// Takes the rights of other users from a directory that an operator or an earlier release has made.
+/// Removes the permissions of other users from the data directory. An operator or an earlier release may have created
+/// it with such permissions. Failures are ignored.
 pub(crate) fn close_to_others(directory: &DataDirectory) {
-    use rustix::fs::{Mode, chmod, stat};
-    let close = |path: &std::path::Path| chmod(path, Mode::from_raw_mode(stat(path)?.st_mode) - Mode::RWXO);
-    if close(directory.path()).is_err() {
-        // The top of a volume may belong to root. What this node has put there is its own.
-        let entries = std::fs::read_dir(directory.path()).into_iter().flatten().flatten();
-        entries.for_each(|entry| _ = close(&entry.path()));
+    if remove_permissions_of_others(directory.path()).is_ok() {
+        return;
     }
+
+    // The top directory of a volume may belong to root. The node can still protect what it has put there.
+    let Ok(entries) = std::fs::read_dir(directory.path()) else { return };
+    for entry in entries.flatten() {
+        let _ = remove_permissions_of_others(&entry.path());
+    }
+}
+
+fn remove_permissions_of_others(path: &Path) -> rustix::io::Result<()> {
+    let mode = Mode::from_raw_mode(stat(path)?.st_mode);
+    chmod(path, mode - Mode::RWXO)
 }
 
 /// Writes the addresses on which this process listens: plain JSON, for scripts.
@@ -340,7 +419,7 @@ mod tests {
         let directory = Arc::new(DataDirectory::open(dir.path()).unwrap());
         let state = formed(7, &directory);
         directory.put_record(BOOTSTRAP_FILE, &state).unwrap();
-        assert_eq!(Files::open(directory.clone()).unwrap().bootstrap_record(), &state);
+        assert_eq!(Files::open(directory.clone()).unwrap().bootstrap_state(), &state);
         assert_eq!(directory.cluster(), Some(7));
     }
 

@@ -1,15 +1,20 @@
-//! The state of the task until this node has founded or joined a cluster, durably.
+//! The first state of the membership task, in which this node has no cluster yet.
+//!
+//! In this state only the bootstrap state machine runs (`task.rs`). It bootstraps a new cluster or joins an existing
+//! one. As soon as the cluster's bootstrap record is on disk, [`Forming::into_member`] creates the task's second state.
+//! A member that restarts already has that record, and takes this step at once.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use rondo_gossip::{BootstrapRecord, Gossip, GossipOptions, Message, NodeInfo, Registry};
+use rondo_ring::{NodeId, Topology};
 
 use super::durable::HasDurableState;
 use super::health::HealthDriver;
 use super::member::Member;
-use super::registry::Properties;
+use super::registry::RegistryState;
 use super::task::{Task, random_id};
 use super::topology::{TopologyChain, Votes};
 use super::upgrade::UpgradeDriver;
@@ -17,12 +22,14 @@ use super::{MembershipEvent, Published};
 use crate::catalogue::error::BucketError;
 use crate::membership::files::StoredCatalogue;
 
-/// A node without a cluster. It keeps what the [`Member`] will need of the settings and the data directory.
+/// A node without a cluster. It holds the settings and the stored state that the [`Member`] will need.
 pub(super) struct Forming {
     pub(super) task: Task,
     pub(super) options: GossipOptions,
     pub(super) upgrade: UpgradeDriver,
+    /// The topology and this node's votes on it, if the data directory has them.
     pub(super) votes: Option<Votes>,
+    /// The members' records that an earlier process has stored.
     pub(super) remembered: Vec<NodeInfo>,
     pub(super) catalogue: Option<StoredCatalogue>,
     pub(super) registry: Registry,
@@ -30,68 +37,88 @@ pub(super) struct Forming {
 
 impl Forming {
     pub(super) fn on_event(&mut self, event: MembershipEvent) {
-        match self.task.take(event) {
-            Some(MembershipEvent::Message { reply, .. }) => {
+        let Some(event) = self.task.offer_to_bootstrap(event) else { return };
+        match event {
+            MembershipEvent::Message { reply, .. } => {
                 let _ = reply.send(Message::Declined("not a member of a formed cluster".into()));
             }
-            Some(MembershipEvent::Edit(edit)) => drop(edit.reply.send(Err(BucketError::NotServing))),
-            Some(MembershipEvent::Disk { .. }) => self.publish(),
-            // The rest needs a cluster. A caller takes a reply that is dropped for a refusal.
+            MembershipEvent::Edit(edit) => {
+                let _ = edit.reply.send(Err(BucketError::NotServing));
+            }
+            MembershipEvent::Disk { .. } => self.publish(),
+            // The other events need a cluster. Dropping one closes its reply channel, which the caller treats as a
+            // refusal.
             _ => {}
         }
     }
 
+    /// Publishes what this node is waiting for.
     pub(super) fn publish(&self) {
         self.task.publish(Published { waiting_for: self.task.bootstrap.waiting_for(), ..Published::default() });
     }
 
-    /// Makes this node a member. The founding must be durable, because messages to other nodes follow from it.
+    /// Makes this node a member. The bootstrap record must be durable, because the node now sends messages that depend
+    /// on it.
     pub(super) fn into_member(self, bootstrap_record: BootstrapRecord) -> Member {
         let Self { task, options, upgrade, mut votes, mut remembered, catalogue, registry } = self;
         let is_new = votes.is_none();
+
+        // A node that has just joined starts from what the member that admitted it has sent.
         if let Some(admission) = task.bootstrap.admission() {
-            (votes, remembered) = (Some(Votes::new(admission.topology.clone())), admission.members.clone());
+            votes = Some(Votes::new(admission.topology.clone()));
+            remembered = admission.members.clone();
         }
         let chain = TopologyChain::new(task.this.id, &bootstrap_record, votes);
-        let mut known: BTreeMap<_, NodeInfo> = BTreeMap::new();
-        // Remembered records come last, so they count if they are not older than the founding (G4).
-        for info in bootstrap_record.members.iter().cloned().chain(remembered) {
-            let is_newer = known.get(&info.id).is_none_or(|held| info.incarnation >= held.incarnation);
-            if is_newer && chain.in_force.member(info.id).is_some() {
-                known.insert(info.id, info);
-            }
-        }
-        let known: Vec<_> = known.into_values().collect();
-        task.network.addresses(&known);
+        let records = newest_records(&bootstrap_record, remembered, &chain.in_force);
+        task.network.addresses(&records);
+
         task.buckets.follow(bootstrap_record.layout.n());
         task.buckets.take(&registry, &task.store);
         task.access.take(&registry);
         task.buckets.follow_topology(&chain.in_force, &task.store);
-        let (this, seeds) = (task.this.clone(), task.seeds.clone());
+
+        let this = task.this.clone();
+        let seeds = task.seeds.clone();
+        let gossip = Gossip::new(this, records, registry.clone(), seeds, options, task.now(), random_id() as u64);
         let mut member = Member {
-            gossip: Gossip::new(this, known, registry.clone(), seeds, options, task.now(), random_id() as u64),
+            gossip,
             task,
             bootstrap_record: Arc::new(bootstrap_record),
             chain,
             upgrade,
             is_new,
             catalogue: None,
-            properties: Properties::new(registry),
+            registry: RegistryState::new(registry),
             start: None,
             serving: false,
             clocks: Default::default(),
             departure: Default::default(),
             end: None,
-            states: HashMap::new(),
+            published_liveness: HashMap::new(),
             unheard_since: HashMap::new(),
             members_unsaved: false,
             next_save: Duration::ZERO,
             next_invitation: Duration::ZERO,
         };
+
         member.begin_catalogue(catalogue);
         member.announce_topology();
         member.agree_on_time();
         HealthDriver::spawn(&member.task);
         member
     }
+}
+
+/// Returns the newest record that this node has of each member of the topology, in order of ids.
+fn newest_records(bootstrap_record: &BootstrapRecord, remembered: Vec<NodeInfo>, topology: &Topology) -> Vec<NodeInfo> {
+    let mut newest: BTreeMap<NodeId, NodeInfo> = BTreeMap::new();
+
+    // A remembered record comes last, so it replaces the one from the bootstrap unless it is older (G4).
+    for info in bootstrap_record.members.iter().cloned().chain(remembered) {
+        let is_newest = newest.get(&info.id).is_none_or(|held| info.incarnation >= held.incarnation);
+        if is_newest && topology.member(info.id).is_some() {
+            newest.insert(info.id, info);
+        }
+    }
+    newest.into_values().collect()
 }

@@ -1,4 +1,11 @@
-//! Drives the [monitor](rondo_gossip::health), and publishes its verdict on this node and its peers.
+//! Drives the [health monitor](rondo_gossip::health), which detects slow and sick nodes, and publishes its verdict.
+//!
+//! From the moment that this node is a member, [`HealthDriver`] passes the monitor a sample of measurements many times
+//! a second. The monitor returns actions, such as probes, and a [`Verdict`]: which peers have stalled, and whether this
+//! node can write. Routing, readiness and the status all read that verdict from [`NodeHealth`].
+//!
+//! An *echo* is a large message that a peer sends back. It shows whether the network path to that peer loses large
+//! packets.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +28,7 @@ use crate::time::Clock;
 pub(crate) struct NodeHealth {
     verdict: ArcSwap<Verdict>,
     own_times: Arc<OwnTimes>,
-    /// The reading that the monitor has not seen yet.
+    /// The latest values of this node's counters, until the monitor has seen them.
     totals: Mutex<Option<Totals>>,
     /// The echoes that have come back since the last check.
     echoes: Mutex<Vec<Echo>>,
@@ -32,12 +39,14 @@ impl NodeHealth {
         Arc::new(Self { verdict: ArcSwap::default(), own_times, totals: Mutex::default(), echoes: Mutex::default() })
     }
 
-    /// The latest verdict. Nothing is wrong until this node is a member. Takes no lock, because every response needs it.
+    /// The latest verdict. Nothing is wrong until this node is a member. Takes no lock, because every response needs
+    /// it.
     pub(crate) fn verdict(&self) -> Guard<Arc<Verdict>> {
         self.verdict.load()
     }
 
-    /// Hands the monitor a reading of the counters. The driver cannot read them itself, because that may wait for a slow disk.
+    /// Hands the monitor the current values of this node's counters. The driver cannot read them itself, because
+    /// reading them may wait for a slow disk.
     pub(crate) fn note_totals(&self, totals: Totals) {
         *self.totals.lock() = Some(totals);
     }
@@ -53,7 +62,8 @@ impl NodeHealth {
     }
 }
 
-/// A task of its own on the control thread, so that a backlog of membership messages delays no check.
+/// Runs the monitor. It is a separate task on the control thread, so that a backlog of membership messages delays no
+/// check.
 pub(super) struct HealthDriver {
     monitor: Monitor,
     sampler: Sampler,
@@ -93,11 +103,13 @@ impl HealthDriver {
 
             self.check();
 
+            // While the monitor is alert, it also gets samples between the ticks.
             let next_check = if self.monitor.is_alert() { next_tick.min(now + ALERT_INTERVAL) } else { next_tick };
             tokio::time::sleep_until(self.clock.instant(next_check)).await;
         }
     }
 
+    /// Passes the monitor one sample, carries out its actions, and publishes its verdict.
     fn check(&mut self) {
         let totals = self.health.totals.lock().take();
         let mut sample = self.sampler.sample();
@@ -106,8 +118,12 @@ impl HealthDriver {
         sample.not_up = self.members_not_up();
 
         let (verdict, actions) = self.monitor.check(&sample);
-        actions.into_iter().for_each(|action| self.carry_out(action));
-        self.sampler.announce_stuck(verdict.routing.stuck.contains(&sample.this));
+        for action in actions {
+            self.carry_out(action);
+        }
+
+        let is_stuck = verdict.routing.stuck.contains(&sample.this);
+        self.sampler.announce_stuck(is_stuck);
         self.publish(verdict);
     }
 
@@ -125,7 +141,8 @@ impl HealthDriver {
             Action::SyncOwnDisk => self.sampler.sync_own_disk(),
             Action::Echo(echo) => {
                 let health = self.health.clone();
-                self.network.echo(echo.node, echo.bytes, Box::new(move || health.echoes.lock().push(echo)));
+                let on_return = Box::new(move || health.echoes.lock().push(echo));
+                self.network.echo(echo.node, echo.bytes, on_return);
             }
         }
     }
@@ -136,11 +153,13 @@ impl HealthDriver {
             return;
         }
 
-        // The figures in the findings change often, and a new view has a cost.
+        // The figures in a verdict change often, and a new view has a cost. So the membership task is only told of
+        // changes that affect where requests go.
         let affects_routing = verdict.routing != before.routing || verdict.narrow_paths != before.narrow_paths;
         if affects_routing {
             tracing::debug!(?verdict, "the verdict on the nodes has changed");
         }
+
         self.health.verdict.store(Arc::new(verdict));
         if affects_routing {
             // Sending fails only when the process ends.
@@ -150,6 +169,7 @@ impl HealthDriver {
 }
 
 impl Member {
+    /// Stops gossip over the paths that lose large packets (G29), and publishes a view that routes by the new verdict.
     fn follow_verdict(&mut self) {
         self.gossip.set_cut_off(self.task.health.verdict().narrow_paths.clone());
         self.publish();

@@ -1,10 +1,14 @@
-//! Puts a decided topology into force on this node, in this order:
+//! Installs a topology on this node, after the voters have decided it. The steps are:
 //!
-//! 1. It is durable here (`topology.rs`).
-//! 2. What this node still has of partitions that it begins to receive is removed. That this is done is durable, because
-//!    a later removal would remove writes that this node has acknowledged (A7).
-//! 3. The view is swapped, and the fences are raised.
-//! 4. Everything that was accepted before is done. Now the topology is **installed**, and the voters are told.
+//! 1. The topology is stored on this node's disk (`topology.rs`).
+//! 2. The node *prepares*: it removes any old rows of the partitions that it begins to receive. It records on disk that
+//!    it has done so, because a second removal after a restart would delete writes that it has acknowledged (A7).
+//! 3. The topology is put *in force*. Coordinators get a new view, and the store raises its fences, so that it rejects
+//!    operations that were planned for other replicas.
+//! 4. All operations that the store accepted before step 3 finish. The topology is now *installed*, and the node
+//!    reports that to the voters.
+//!
+//! The first topology that a process puts in force makes it serve requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,60 +24,93 @@ use super::durable::{HasDurableState, RETRY_PAUSE};
 use super::member::Member;
 
 /// How long the connections to a member that has left stay open. Requests may still wait for its replies.
-const LAST_REPLIES: Duration = Duration::from_secs(1);
+const LAST_REPLIES_WAIT: Duration = Duration::from_secs(1);
 
-/// How far this node has come with the latest topology.
+/// How far this node has come in installing the latest topology.
 #[derive(Default)]
 pub(super) struct Installation {
+    /// Whether step 2 is under way.
     is_preparing: bool,
+    /// Whether this node has logged that it waits for the catalogue.
     has_logged_wait: bool,
+    /// When step 2 may be tried again after a failed write.
     next_attempt: Duration,
-    /// The writes that step 4 waits for.
+    /// During step 4: the epoch that is being installed, and the writes that it waits for.
     earlier: Option<(Epoch, EarlierWrites)>,
-    /// The installed topology.
+    /// The epoch of the installed topology.
     pub(super) installed: Epoch,
 }
 
 impl Member {
-    /// Begins to put the latest durable topology into force, unless that is under way. Must be called often. A node that
-    /// does not serve yet only takes names and addresses from it.
+    /// Begins to install the latest durable topology, unless an installation is under way. Must be called often.
     pub(super) fn install_topology(&mut self) {
         let now = self.now();
-        let latest =
-            self.chain.durable().filter(|latest| latest.epoch() > self.chain.in_force.epoch()).cloned().map(Arc::new);
-        let has_catalogue = self.catalogue.as_ref().is_none_or(|catalogue| self.chain.has_waited_for(catalogue, now));
-        let has_time = !self.seeks_time() || self.chain.has_waited_for_answers(now);
-        let is_informed = self.chain.is_informed(self.task.this.id, now) && has_catalogue && has_time;
-        if !self.serving && (!is_informed || self.waits_for_catalogue()) {
-            if let Some(latest) = latest {
-                let before = std::mem::replace(&mut self.chain.in_force, latest);
-                self.announce_topology();
-                self.note_changes(&before);
-                self.forget_departed(&before);
+        let newer = self.newer_durable_topology();
+
+        if !self.serving && !self.may_begin_to_serve(now) {
+            if let Some(newer) = newer {
+                self.follow_without_serving(newer);
             }
             return;
         }
-        let first = || (!self.serving).then(|| self.chain.in_force.clone());
-        let Some(topology) = latest.or_else(first) else { return };
-        if !self.chain.installation.is_preparing && now >= self.chain.installation.next_attempt {
-            self.chain.installation.is_preparing = true;
+
+        let topology = match newer {
+            Some(newer) => newer,
+            // A process begins to serve by installing a topology, even if it has had that one from its start.
+            None if !self.serving => self.chain.in_force.clone(),
+            None => return,
+        };
+
+        let installation = &mut self.chain.installation;
+        if !installation.is_preparing && now >= installation.next_attempt {
+            installation.is_preparing = true;
             self.prepare(topology);
         }
     }
 
-    fn waits_for_catalogue(&mut self) -> bool {
-        let waits = self.lacks_catalogue();
-        if waits && !std::mem::replace(&mut self.chain.installation.has_logged_wait, true) {
-            tracing::info!(
-                "waiting for the buckets and tokens: this new node needs a response from a member that has them"
-            );
-        }
-        waits
+    /// The topology on disk, if it is newer than the one in force.
+    fn newer_durable_topology(&self) -> Option<Arc<Topology>> {
+        let durable = self.chain.durable()?;
+        if durable.epoch() > self.chain.in_force.epoch() { Some(Arc::new(durable.clone())) } else { None }
     }
 
+    /// Whether this starting node has learnt the cluster's topology, catalogue and time, or has waited long enough.
+    fn may_begin_to_serve(&mut self, now: Duration) -> bool {
+        let has_topology = self.chain.is_informed(self.task.this.id, now);
+        let has_catalogue =
+            self.catalogue.as_ref().is_none_or(|catalogue| self.chain.has_waited_for_catalogue(catalogue, now));
+        let has_time = !self.seeks_time() || self.chain.has_waited_for_responses(now);
+        if !(has_topology && has_catalogue && has_time) {
+            return false;
+        }
+
+        // A node that has just joined has no catalogue to fall back on, so it waits without a time limit (G27).
+        if self.lacks_catalogue() {
+            if !self.chain.installation.has_logged_wait {
+                self.chain.installation.has_logged_wait = true;
+                tracing::info!(
+                    "waiting for the buckets and tokens: this new node needs a response from a member that has them"
+                );
+            }
+            return false;
+        }
+        true
+    }
+
+    /// Switches to a topology without installing it. A node that does not serve yet only needs it to know the members.
+    fn follow_without_serving(&mut self, topology: Arc<Topology>) {
+        let before = std::mem::replace(&mut self.chain.in_force, topology);
+        self.announce_topology();
+        self.note_changes(&before);
+        self.forget_departed(&before);
+    }
+
+    /// Step 2: waits in the background until the old rows are removed.
     fn prepare(&self, topology: Arc<Topology>) {
-        let (transfers, events) = (self.task.transfers.clone(), self.task.events.clone());
+        let transfers = self.task.transfers.clone();
+        let events = self.task.events.clone();
         let n_min = self.task.buckets.never_resized().pop_first().unwrap_or(topology.n());
+
         rondo_host::spawn(async move {
             transfers.prepare(&topology, n_min).await;
             // Sending fails only when the process ends.
@@ -81,6 +118,7 @@ impl Member {
         });
     }
 
+    /// Ends step 2 by recording it on disk, and goes on to step 3.
     fn on_prepared(&mut self, topology: Arc<Topology>) {
         let epoch = topology.epoch();
         self.write(
@@ -98,44 +136,57 @@ impl Member {
         );
     }
 
-    /// Lets the rest of the node use the topology, and the other members know that it does. The first one makes this node
-    /// take requests.
+    /// Step 3: makes the rest of the node use the topology, and tells the other members that it does.
     fn put_topology_in_force(&mut self, topology: Arc<Topology>) {
         self.task.buckets.follow_topology(&topology, &self.task.store);
         self.task.store.follow_cluster_version(topology.cluster_version());
         let before = std::mem::replace(&mut self.chain.in_force, topology);
         self.chain.note_replaced(&before);
         self.announce_topology();
+
+        let is_first = !self.serving;
         self.note_changes(&before);
-        if !self.serving {
-            self.note_first();
+        if is_first {
+            self.note_first_topology();
         }
         self.note_own_role(&before);
-        if !std::mem::replace(&mut self.serving, true)
-            && let Some(start) = &self.start
-        {
+
+        self.serving = true;
+        if is_first && let Some(start) = &self.start {
             self.gossip.begin(start.instance.0, start.counter);
         }
-        self.publish_view();
+
+        self.refresh_view();
         self.publish();
         self.forget_departed(&before);
         self.raise_fences();
+
+        // A later topology may have become durable in the meantime.
         self.install_topology();
     }
 
-    /// Frees what this node keeps of the members of an earlier topology that are none any more.
+    /// Frees what this node keeps about the members of `before` that are not in the topology in force.
     fn forget_departed(&self, before: &Topology) {
-        let departed = before.members().iter().filter(|member| self.chain.in_force.member(member.id).is_none());
-        for (node, role) in departed.map(|member| (member.id, member.role)) {
-            if role != Role::Leaving || mutant("forgets leavers at once") {
+        for member in before.members() {
+            let node = member.id;
+            if self.chain.in_force.member(node).is_some() {
+                continue;
+            }
+
+            if mutant("forgets leavers at once") {
                 self.task.network.forget(node);
                 continue;
             }
-            let network = self.task.network.clone();
-            rondo_host::spawn(async move {
-                tokio::time::sleep(LAST_REPLIES).await;
-                network.forget(node);
-            });
+
+            if member.role == Role::Leaving {
+                let network = self.task.network.clone();
+                rondo_host::spawn(async move {
+                    tokio::time::sleep(LAST_REPLIES_WAIT).await;
+                    network.forget(node);
+                });
+            } else {
+                self.task.network.forget(node);
+            }
         }
     }
 
@@ -143,31 +194,41 @@ impl Member {
     pub(super) fn announce_topology(&mut self) {
         let topology = &self.chain.in_force;
         tracing::debug!(epoch = topology.epoch().0, "a topology is in force");
+
         let members = topology.members().iter().filter(|member| member.role != Role::Lost);
-        self.gossip.set_topology(topology.position(), members.map(|member| (member.id, member.zone.clone())).collect());
+        let zones = members.map(|member| (member.id, member.zone.clone())).collect();
+        self.gossip.set_topology(topology.position(), zones);
         self.task.network.set_topology(topology);
         self.publish();
     }
 
-    /// Lets this node's store refuse operations that were planned for other replicas than the topology in force names.
+    /// Makes the store reject operations that were planned for other replicas than the topology in force names, and
+    /// begins step 4.
     fn raise_fences(&mut self) {
-        let (topology, this) = (&self.chain.in_force, self.task.this.id);
+        let topology = &self.chain.in_force;
+        let this = self.task.this.id;
+        self.task.store.stability().follow_places(topology.places_of(this));
+
         let partitions = (0..topology.current().partitions().get()).map(PartitionId);
         let fences = partitions.map(|partition| (partition, Fence::of(topology, partition, this)));
-        self.task.store.stability().follow_places(topology.places_of(this));
         let earlier = self.task.store.partitions().raise_fences(topology.epoch(), fences);
         let earlier = earlier.expect("invariant: a node installs topologies only after its store has begun");
+
         self.chain.installation.earlier = Some((topology.epoch(), earlier));
         self.tick_installation();
     }
 
-    /// Notes once everything that was accepted under older topologies is done. Must be called often.
+    /// Ends step 4 once all operations that were accepted under older topologies have finished. Must be called often.
     pub(super) fn tick_installation(&mut self) {
         let installation = &mut self.chain.installation;
-        if let Some((epoch, _)) = installation.earlier.take_if(|(_, earlier)| self.task.store.are_done(*earlier)) {
-            installation.installed = epoch;
-            self.publish();
-            self.task.transfers.wake();
+        let Some((epoch, earlier)) = installation.earlier else { return };
+        if !self.task.store.are_done(earlier) {
+            return;
         }
+
+        installation.earlier = None;
+        installation.installed = epoch;
+        self.publish();
+        self.task.transfers.wake();
     }
 }

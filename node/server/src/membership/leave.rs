@@ -1,6 +1,14 @@
-//! The end of a membership. A node that was asked to leave gives back what it has, and then ends. A node that was removed
-//! while it was away begins again as a new one. So does one that left across a restart, once it has delivered its hints.
-//! A node that voters with old disks have forgotten also hands over its rows first, because no one has copied them (G26).
+//! Ends the process once its node is no longer a member of the cluster.
+//!
+//! The membership task calls [`Member::tick_departure`] on every tick. A membership can end in four ways:
+//!
+//! - The node was asked to leave. It hands over its partitions and delivers its hints, and the process exits.
+//! - The node was removed while it was away. The cluster has *given it up*, and carries on without its data. The node
+//!   passes nothing on, and restarts as a new node.
+//! - The node was asked to leave, and its membership ended while it was restarting. It delivers its hints, and restarts
+//!   as a new node.
+//! - The node was *forgotten*: voters that were restored from old disks continue a history in which it never joined.
+//!   No member has copied its rows, so it hands them over before it restarts as a new node (G26).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,132 +16,187 @@ use std::time::Duration;
 use rondo_ring::Topology;
 use rondo_ring::topology::{Change, Role};
 use rondo_simulation::mutant;
+use rondo_storage::store::DirectoryError;
 
 use super::ProcessEnd;
 use super::durable::{HasDurableState, RETRY_PAUSE};
 use super::member::Member;
 
-/// Whether this node is on its way out.
+/// How far this node has come in leaving its cluster.
 #[derive(Default)]
 pub(super) struct Departure {
-    /// This process was asked to leave.
-    is_asked: bool,
-    /// The last topology in which this process has seen its node. `None` if an earlier process has seen the membership end.
+    /// Whether the node was asked to leave while this process was serving.
+    is_asked_to_leave: bool,
+    /// The last topology in which this process has seen its node as a member. `None` if the membership ended before
+    /// this process started.
     last_named_in: Option<Arc<Topology>>,
-    /// The mark in the data directory is being written.
-    is_marking: bool,
+    /// Whether the departure is being recorded in the data directory.
+    is_recording: bool,
+    /// When to try again after recording the departure has failed.
     next_attempt: Duration,
 }
 
 impl Member {
-    /// Notes what a new topology means for this node.
+    /// Notes whether the topology that has just replaced `before` asks this node to leave, or to stay after all.
     pub(super) fn note_own_role(&mut self, before: &Topology) {
-        let role = |topology: &Topology| topology.member(self.task.this.id).map(|member| member.role);
-        match role(self.topology()) {
-            Some(Role::Leaving) if self.serving && role(before) == Some(Role::Normal) => {
+        match self.own_role_in(self.topology()) {
+            Some(Role::Leaving) if self.serving && self.own_role_in(before) == Some(Role::Normal) => {
                 tracing::info!("leaving the cluster: the other members are taking over this node's partitions");
-                self.departure.is_asked = true;
+                self.departure.is_asked_to_leave = true;
             }
-            Some(Role::Normal) => self.departure.is_asked = false,
+            Some(Role::Normal) => self.departure.is_asked_to_leave = false,
             _ => {}
         }
     }
 
-    /// Whether the cluster has given this node up with its data.
+    /// `None` if this node is not a member in that topology.
+    fn own_role_in(&self, topology: &Topology) -> Option<Role> {
+        topology.member(self.task.this.id).map(|member| member.role)
+    }
+
+    fn is_leaving(&self) -> bool {
+        self.own_role_in(self.topology()) == Some(Role::Leaving)
+    }
+
+    /// Whether the cluster has removed this node and carries on without its data.
     pub(super) fn is_given_up(&self) -> bool {
-        let member = self.topology().member(self.task.this.id);
-        !self.departure.is_asked && member.is_none_or(|member| member.role == Role::Lost) && !self.is_forgotten()
+        let is_removed = matches!(self.own_role_in(self.topology()), None | Some(Role::Lost));
+        is_removed && !self.departure.is_asked_to_leave && !self.is_forgotten()
     }
 
     /// Whether the cluster continues a history in which this node has never joined.
     pub(super) fn is_forgotten(&self) -> bool {
-        let has_forgotten = |earlier| self.topology().has_forgotten(self.task.this.id, earlier);
-        self.departure.last_named_in.as_deref().is_some_and(has_forgotten) && !mutant("gives up forgotten members")
+        if mutant("gives up forgotten members") {
+            return false;
+        }
+
+        let Some(earlier) = &self.departure.last_named_in else { return false };
+        self.topology().has_forgotten(self.task.this.id, earlier)
     }
 
-    /// Whether the voters must not let this leaving member go yet. Once no read asks it, it takes no further hint, so the
-    /// answer does not change back under the same topology.
+    /// Whether this node's hints are given up with it.
+    ///
+    /// A node that was leaving still delivers its hints, even if it was an earlier process that was asked to leave.
+    /// The hints can be the only copies of acknowledged writes.
+    pub(super) fn are_hints_given_up(&self) -> bool {
+        let mut last_role = self.own_role_in(self.topology());
+        if last_role.is_none()
+            && let Some(earlier) = &self.departure.last_named_in
+        {
+            last_role = self.own_role_in(earlier);
+        }
+
+        let was_leaving = matches!(last_role, None | Some(Role::Leaving));
+        self.is_given_up() && !was_leaving
+    }
+
+    /// Whether this node is leaving, but the voters must not release it yet, because it has hints or may still get
+    /// some.
+    ///
+    /// Once reads no longer go to this node, it accepts no further hints. So under the same topology, the result never
+    /// changes back to true.
     pub(super) fn stays_for_hints(&self) -> bool {
-        let is_done = || self.close_hints() && self.has_no_hints();
-        self.is_leaving() && !is_done() && !mutant("releases leavers with hints")
+        if !self.is_leaving() {
+            return false;
+        }
+
+        let are_hints_closed = self.close_hints_if_departing();
+        let is_done_with_hints = are_hints_closed && self.has_no_hints();
+        if mutant("releases leavers with hints") {
+            return false;
+        }
+        !is_done_with_hints
     }
 
-    fn is_leaving(&self) -> bool {
-        self.topology().member(self.task.this.id).is_some_and(|member| member.role == Role::Leaving)
-    }
+    /// Makes the store refuse new hints if this node is about to leave or to stop, and accept them otherwise. Returns
+    /// true if the store refuses them permanently, because the node is leaving.
+    fn close_hints_if_departing(&self) -> bool {
+        let topology = self.topology();
+        let this = self.task.this.id;
+        let has_handed_over = self.is_leaving() && topology.places_of(this).all(|(_, slot)| slot.is_none());
+        let has_left = self.departure.is_asked_to_leave && topology.member(this).is_none();
+        let is_closed_permanently = has_handed_over || has_left;
 
-    /// Lets the store refuse hints if this node is about to leave or stop, and take them otherwise. Returns whether it
-    /// refuses them for good.
-    fn close_hints(&self) -> bool {
-        let (topology, this) = (self.topology(), self.task.this.id);
-        let has_handed_over = self.is_leaving() && topology.places_of(this).all(|(_, place)| place.is_none());
-        let is_closed = has_handed_over || self.departure.is_asked && topology.member(this).is_none();
-        self.task.store.hints().set_closed(is_closed || self.task.drain.is_drained());
-        is_closed
+        self.task.store.hints().set_closed(is_closed_permanently || self.task.drain.is_drained());
+        is_closed_permanently
     }
 
     fn has_no_hints(&self) -> bool {
         self.task.store.hints().targets().is_some_and(|targets| targets.is_empty())
     }
 
-    /// Whether this node's hints are given up with it. Those of a node that was leaving are not, even if an earlier process
-    /// was asked to leave: they can be the only copies of acknowledged writes.
-    pub(super) fn are_hints_given_up(&self) -> bool {
-        let mut topologies = [self.topology()].into_iter().chain(&self.departure.last_named_in);
-        let member = topologies.find_map(|topology| topology.member(self.task.this.id));
-        let has_left = member.is_none_or(|member| member.role == Role::Leaving);
-        self.is_given_up() && !has_left
-    }
-
-    /// Ends this process once it is no member any more and has nothing that others need. Must be called often.
+    /// Ends this process once its node is no longer a member and has nothing that other nodes need. Must be called
+    /// often.
     pub(super) fn tick_departure(&mut self, now: Duration) {
         let this = self.task.this.id;
-        let topology = &self.chain.in_force;
-        let role = topology.member(this).map(|member| member.role);
+        let role = self.own_role_in(self.topology());
         if role.is_some() {
-            self.departure.last_named_in = Some(topology.clone());
+            self.departure.last_named_in = Some(self.topology().clone());
         }
-        self.close_hints();
+        self.close_hints_if_departing();
+
+        // Just after a start, the role may come from an outdated topology.
         if !self.chain.is_informed(this, now) {
             return;
         }
-        if role == Some(Role::Leaving) && !self.departure.is_asked {
-            // A node that was started again while it was leaving stays.
-            return self.request_once(Change::Stay(this), "its restart".into());
-        }
-        let is_member = role.is_some_and(|role| role != Role::Lost);
-        let is_busy = self.departure.is_marking || now < self.departure.next_attempt || self.end.is_some();
-        if is_member || is_busy || !self.has_given_everything(topology) {
+
+        // A node that was restarted while it was leaving asks to stay.
+        if role == Some(Role::Leaving) && !self.departure.is_asked_to_leave {
+            self.request_unchecked(Change::Stay(this), "its restart".into());
             return;
         }
-        self.departure.is_marking = true;
-        let others = self.gossip.members().infos().into_iter();
-        let others: Vec<String> =
-            others.filter(|info| info.id != self.task.this.id).map(|info| info.peer_addr).collect();
+
+        let is_member = role.is_some_and(|role| role != Role::Lost);
+        let is_ending = self.departure.is_recording || self.end.is_some();
+        if is_member || is_ending || now < self.departure.next_attempt {
+            return;
+        }
+        if self.has_handed_over_everything() {
+            self.record_departure();
+        }
+    }
+
+    /// Whether this node has passed on all rows and hints that the cluster still wants from it.
+    fn has_handed_over_everything(&self) -> bool {
+        let are_rows_done = self.is_given_up() || self.task.transfers.has_left(self.topology().epoch());
+        if !are_rows_done {
+            return false;
+        }
+        self.are_hints_given_up() || self.has_no_hints()
+    }
+
+    /// Records in the data directory that the membership has ended. The next node in this directory uses the addresses
+    /// of the other members to find the cluster.
+    fn record_departure(&mut self) {
+        self.departure.is_recording = true;
+
+        let this = self.task.this.id;
+        let members = self.gossip.members().infos();
+        let addresses: Vec<String> =
+            members.into_iter().filter(|info| info.id != this).map(|info| info.peer_addr).collect();
         let is_given_up = self.is_given_up();
+
         self.write(
             move |files| {
                 if !is_given_up {
                     files.note_handed_over()?;
                 }
-                files.leave(&others)
+                files.leave(&addresses)
             },
-            move |member, marked| match marked {
-                Ok(()) => {
-                    let end = if member.departure.is_asked { ProcessEnd::Left } else { ProcessEnd::Removed };
-                    member.end = Some(end);
-                    member.publish();
-                }
-                Err(error) => {
-                    tracing::error!(%error, "this node is no longer a member, but cannot record that");
-                    (member.departure.is_marking, member.departure.next_attempt) = (false, member.now() + RETRY_PAUSE);
-                }
-            },
+            Self::on_departure_recorded,
         );
     }
 
-    fn has_given_everything(&self, topology: &Topology) -> bool {
-        (self.is_given_up() || self.task.transfers.has_left(topology.epoch()))
-            && (self.are_hints_given_up() || self.has_no_hints())
+    fn on_departure_recorded(&mut self, written: Result<(), DirectoryError>) {
+        if let Err(error) = written {
+            tracing::error!(%error, "this node is no longer a member, but cannot record that");
+            self.departure.is_recording = false;
+            self.departure.next_attempt = self.now() + RETRY_PAUSE;
+            return;
+        }
+
+        let end = if self.departure.is_asked_to_leave { ProcessEnd::Left } else { ProcessEnd::Removed };
+        self.end = Some(end);
+        self.publish();
     }
 }

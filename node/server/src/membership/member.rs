@@ -1,4 +1,13 @@
-//! The state of the task once this node is a member: it gossips, and publishes the view.
+//! The second state of the membership task, in which this node belongs to a cluster.
+//!
+//! [`Member::on_event`] is the entry point for everything that happens: timer ticks, requests and responses of other
+//! nodes, and calls from the rest of this node. It passes each event to the state machine that it concerns. This file
+//! drives gossip itself, and the neighbouring files add the methods for the topology, the catalogue, upgrades and
+//! clocks.
+//!
+//! The result is the [`Published`] state, above all the [`View`] by which coordinators route requests.
+//!
+//! A member's *record* ([`NodeInfo`]) is what gossip spreads about it, such as its name and addresses.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,7 +25,7 @@ use super::catalogue::CatalogueChain;
 use super::clocks::MemberClocks;
 use super::durable::HasDurableState;
 use super::leave::Departure;
-use super::registry::{Properties, RegistryChanges};
+use super::registry::{RegistrySnapshot, RegistryState};
 use super::task::Task;
 use super::topology::TopologyChain;
 use super::upgrade::UpgradeDriver;
@@ -33,70 +42,78 @@ const INVITATION_INTERVAL: Duration = Duration::from_millis(500);
 /// A member whose record has not arrived after this time is down. It may have died just after its admission.
 const FIRST_RECORD_MAX: Duration = Duration::from_secs(10);
 
+/// The state machines of a node that belongs to a cluster.
 pub(super) struct Member {
     pub(super) task: Task,
     pub(super) bootstrap_record: Arc<BootstrapRecord>,
     pub(super) gossip: Gossip,
+    /// This node's part in the chain of decisions on the topology.
     pub(super) chain: TopologyChain,
     pub(super) upgrade: UpgradeDriver,
     /// Whether the data directory had no topology when the process started.
     pub(super) is_new: bool,
-    /// Set from cluster version 7 on.
+    /// This node's part in the decisions on the catalogue. `None` below cluster version 7.
     pub(super) catalogue: Option<CatalogueChain>,
-    pub(super) properties: Properties,
-    /// The start of this process, once its disk is judged.
+    /// The bucket properties and access tokens, until the catalogue has taken them over.
+    pub(super) registry: RegistryState,
+    /// The start of this process, once the node has checked whether its disk is an old copy.
     pub(super) start: Option<Start>,
     /// Whether this node takes requests.
     pub(super) serving: bool,
     pub(super) clocks: MemberClocks,
     pub(super) departure: Departure,
+    /// Why this process has to end, if it has to.
     pub(super) end: Option<ProcessEnd>,
-    /// As last published.
-    pub(super) states: HashMap<NodeId, Liveness>,
-    /// Since when each member has been without a record.
+    /// Which members are up, suspect or down in the published view.
+    pub(super) published_liveness: HashMap<NodeId, Liveness>,
+    /// The members of which this node has no record yet, each with the time since when it has been waiting for one.
     pub(super) unheard_since: HashMap<NodeId, Duration>,
     /// Whether the members' records have changed since they were last written.
     pub(super) members_unsaved: bool,
+    /// When the members' records may be written again.
     pub(super) next_save: Duration,
     pub(super) next_invitation: Duration,
 }
 
 impl Member {
     pub(super) fn on_event(&mut self, event: MembershipEvent) {
-        let Some(event) = self.task.take(event) else { return };
+        let Some(event) = self.task.offer_to_bootstrap(event) else { return };
         match event {
             MembershipEvent::Tick => return self.tick(),
-            MembershipEvent::BootstrapWritten(_) => unreachable!("the founding takes its own events"),
-            MembershipEvent::Message { from, message, reply } => self.answer(from, message, reply),
-            MembershipEvent::Reply { from, request, message } => self.on_reply(from, &request, message),
+            MembershipEvent::BootstrapWritten(_) => unreachable!("the bootstrap takes its own events"),
+            MembershipEvent::Message { from, message, reply } => self.on_request(from, message, reply),
+            MembershipEvent::Reply { from, request, message } => self.on_response(from, &request, message),
             MembershipEvent::Edit(edit) => self.edit(edit),
-            MembershipEvent::ForMember(then) => then(self),
+            MembershipEvent::ForMember(continuation) => continuation(self),
             MembershipEvent::Disk { used_bytes, available_bytes } => {
                 self.gossip.set_disk(used_bytes, available_bytes);
-                // The disk usage of other members changes without an event of its own.
+                // This also publishes the disk usage of the other members, which changes without an event of its own.
                 self.publish();
             }
         }
-        self.carry_out();
+
+        self.carry_out_gossip();
     }
 
-    /// Answers a message. The connection may be gone by then.
-    fn answer(&mut self, from: NodeId, message: Message, reply: oneshot::Sender<Message>) {
+    /// Handles a request of another node. Sending the response can fail, because the connection may be gone by then.
+    fn on_request(&mut self, from: NodeId, message: Message, reply: oneshot::Sender<Message>) {
         let now = self.now();
-        self.learn(from, &message, None);
-        // A node that speaks as a member already knows of the founding.
+        self.learn_from_exchange(from, &message, None);
+
+        // A node that sends a member's requests has evidently learnt that the cluster was formed.
         self.task.bootstrap.on_member_informed(from);
-        let answer = match message {
-            Message::Decision(request) => {
-                return self.answer_decision(*request, |_, answer| drop(reply.send(answer)));
-            }
+
+        let respond = move |_: &mut Self, response: Message| drop(reply.send(response));
+        let response = match message {
+            // These three respond by themselves, because a vote or a pledge has to be stored first.
+            Message::Decision(request) => return self.answer_decision(*request, respond),
+            Message::AskVersion(request) => return self.answer_version(request, respond),
             Message::Catalogue(request) => {
-                self.answer_catalogue(from, *request, |_, answer| drop(reply.send(answer)));
-                return self.tick_catalogue();
+                self.answer_catalogue(from, *request, respond);
+                self.tick_catalogue();
+                return;
             }
-            Message::AskVersion(question) => {
-                return self.answer_version(question, |_, answer| drop(reply.send(answer)));
-            }
+
             Message::AskTime(_) => self.answer_time(),
             Message::Join(info, highest) => self.answer_join(from, *info, highest),
             Message::Report(report) => {
@@ -106,105 +123,134 @@ impl Member {
             Message::Repaired(detail) => self.note_repaired(from, &detail),
             message => self.gossip.handle(from, message, now),
         };
-        let _ = reply.send(answer);
+        respond(self, response);
     }
 
-    fn on_reply(&mut self, from: NodeId, request: &Request, message: Message) {
+    /// Passes a response to the state machine that sent the request.
+    fn on_response(&mut self, from: NodeId, request: &Request, response: Message) {
         let now = self.now();
-        self.learn(from, &message, Some(&request.message));
-        if let Message::Decision(asked) = &request.message {
-            self.on_decision_answer(from, asked, message);
-        } else if let Message::Catalogue(asked) = &request.message {
-            self.on_catalogue_answer(from, asked, message);
-        } else if let Message::AskTime(asked_us) = request.message {
-            self.on_time(from, asked_us, &message);
-        } else if let Message::AskVersion(_) = request.message {
-            self.upgrade.machine.reply(from, &message);
-        } else {
-            self.task.bootstrap.on_member_informed(from);
-            self.gossip.reply(from, request, message, now);
+        self.learn_from_exchange(from, &response, Some(&request.message));
+
+        match &request.message {
+            Message::Decision(sent) => self.on_decision_response(from, sent, response),
+            Message::Catalogue(sent) => self.on_catalogue_response(from, sent, response),
+            Message::AskTime(asked_us) => self.on_time_response(from, *asked_us, &response),
+            Message::AskVersion(_) => self.upgrade.machine.reply(from, &response),
+            _ => {
+                self.task.bootstrap.on_member_informed(from);
+                self.gossip.reply(from, request, response, now);
+            }
         }
     }
 
     fn tick(&mut self) {
         let now = self.now();
+
         if self.gossip.members().this().peer_socket != self.task.this.peer_socket {
             self.gossip.set_socket(self.task.this.peer_socket);
         }
         self.gossip.set_wall_clock(SystemClock.now_us());
         self.gossip.set_distances(self.task.network.distances());
         self.gossip.tick(now);
+
         self.ask_for_time(now);
         self.tick_topology();
-        self.invite(now);
+        self.invite_absent_member(now);
         self.tick_catalogue();
-        self.carry_out();
-        self.store::<RegistryChanges>();
+        self.carry_out_gossip();
+
+        self.store::<RegistrySnapshot>();
         self.save_members();
-        self.publish_view();
+        self.refresh_view();
     }
 
-    /// Invites one of the members that do not answer (G3).
-    fn invite(&mut self, now: Duration) {
+    /// Announces this cluster at the address of one member that is not up. The absent members take turns.
+    ///
+    /// A process there may have lost its data directory, and would otherwise bootstrap a second cluster (G3).
+    fn invite_absent_member(&mut self, now: Duration) {
         if !self.serving || now < self.next_invitation {
             return;
         }
         self.next_invitation = now + INVITATION_INTERVAL;
+
         let members = self.task.published.load().members.clone();
         let absent: Vec<_> = members.iter().filter(|member| self.liveness(member.id) != Liveness::Up).collect();
-        let turn = (now.div_duration_f64(INVITATION_INTERVAL) as usize).checked_rem(absent.len());
-        if let Some(invitation) = turn.and_then(|turn| self.task.bootstrap.invitation(absent[turn])) {
+        if absent.is_empty() {
+            return;
+        }
+
+        let round = now.div_duration_f64(INVITATION_INTERVAL) as usize;
+        if let Some(invitation) = self.task.bootstrap.invitation(absent[round % absent.len()]) {
             self.task.call(invitation);
         }
     }
 
-    /// Takes what other parts of this node need from a request, or from the reply to what it has `sent`.
-    fn learn(&mut self, from: NodeId, message: &Message, sent: Option<&Message>) {
-        if let Message::Exchange(exchange) = message {
-            self.chain.hear(from, exchange.topology, self.now());
-            if let Some(catalogue) = &mut self.catalogue {
-                catalogue.machine.hear(from, Epoch(exchange.registry), self.task.now());
-            }
-            let round_trip_us = match sent {
-                Some(Message::Exchange(sent)) => Some(SystemClock.now_us().saturating_sub(sent.wall_us)),
-                _ => None,
-            };
-            self.clocks.hear(from, exchange.wall_us, round_trip_us, self.now());
-            self.agree_on_time();
+    /// A gossip exchange also says which topology and catalogue its sender has, and what its clock shows. This passes
+    /// these on to their state machines. If `message` is a response, `sent` is this node's request.
+    fn learn_from_exchange(&mut self, from: NodeId, message: &Message, sent: Option<&Message>) {
+        let Message::Exchange(exchange) = message else { return };
+
+        self.chain.hear(from, exchange.topology, self.now());
+        if let Some(catalogue) = &mut self.catalogue {
+            // In a cluster with a catalogue, the field `registry` carries the catalogue's epoch.
+            catalogue.machine.hear(from, Epoch(exchange.registry), self.task.now());
         }
+
+        let round_trip_us = match sent {
+            Some(Message::Exchange(sent)) => Some(SystemClock.now_us().saturating_sub(sent.wall_us)),
+            _ => None,
+        };
+        self.clocks.hear(from, exchange.wall_us, round_trip_us, self.now());
+        self.agree_on_time();
     }
 
-    /// Carries out the decisions of gossip: stores records, puts properties into force, sends requests.
-    fn carry_out(&mut self) {
-        if let Some(successor) = self.gossip.successor().filter(|_| self.end.is_none()) {
-            self.end = Some(successor::end(self.gossip.members().this(), successor));
+    /// Acts on what gossip has learnt since the last call, and sends its requests.
+    fn carry_out_gossip(&mut self) {
+        // If another process with this node's id has started later, this one has to end (G11).
+        if let Some(successor) = self.gossip.successor()
+            && self.end.is_none()
+        {
+            self.end = Some(successor::process_end(self.gossip.members().this(), successor));
             self.publish();
             return;
         }
-        let (changed, incoming) = (self.gossip.take_changed(), self.gossip.take_incoming());
-        let others = changed.iter().filter(|&&node| node != self.task.this.id);
-        let infos = Vec::from_iter(others.filter_map(|&node| self.gossip.members().info(node)).cloned());
-        self.task.network.addresses(&infos);
-        self.members_unsaved |= !changed.is_empty();
-        if !incoming.is_empty() {
-            self.take_entries(incoming);
+
+        let changed_members = self.gossip.take_changed();
+        let incoming_entries = self.gossip.take_incoming();
+
+        let others = changed_members.iter().filter(|&&node| node != self.task.this.id);
+        let records = Vec::from_iter(others.filter_map(|&node| self.gossip.members().info(node)).cloned());
+        self.task.network.addresses(&records);
+        if !changed_members.is_empty() {
+            self.members_unsaved = true;
         }
-        self.gossip.take_requests().into_iter().for_each(|request| self.task.call(request));
+
+        if !incoming_entries.is_empty() {
+            self.merge_registry_entries(incoming_entries);
+        }
+
+        for request in self.gossip.take_requests() {
+            self.task.call(request);
+        }
     }
 
-    /// Begins to serve, as soon as the topology is installed. Until then, the store refuses every operation.
+    /// Lets this node serve as soon as it has installed a topology. Until then, the store refuses every operation.
     pub(super) fn serve(&mut self, start: Start, starts: StartHistory) {
         self.start = Some(start);
-        self.chain.serve(starts, self.now());
+        self.chain.allow_serving(starts, self.now());
         self.install_topology();
     }
 
+    /// Writes the members' records, if they have changed and a write is due.
     fn save_members(&mut self) {
         if !self.members_unsaved || self.now() < self.next_save {
             return;
         }
-        // The next write begins only after this one has ended.
-        (self.members_unsaved, self.next_save) = (false, Duration::MAX);
+        self.members_unsaved = false;
+
+        // The next write must not begin before this one has ended.
+        self.next_save = Duration::MAX;
+
         let members = self.gossip.members().infos();
         self.write(
             move |files| files.save_members(&members),
@@ -218,69 +264,102 @@ impl Member {
         );
     }
 
+    /// Whether a member is up, suspect or down, according to gossip and to this node's own requests to it.
     pub(super) fn liveness(&self, id: NodeId) -> Liveness {
-        let believed = match self.gossip.liveness(id, self.now()) {
-            // Otherwise nodes that are short of CPU would not agree on a leader.
+        let by_gossip = match self.gossip.liveness(id, self.now()) {
+            // When all nodes are short of CPU, they must not suspect each other, or they would not agree on a leader.
             Liveness::Suspect if self.task.network.is_as_slow_as_others(id) => Liveness::Up,
-            believed => believed,
+            liveness => liveness,
         };
-        let suspect = id != self.task.this.id && self.task.network.is_suspect(id);
-        if suspect { believed.max(Liveness::Suspect) } else { believed }
+
+        // Failing requests make a member at least suspect.
+        let do_requests_fail = id != self.task.this.id && self.task.network.is_suspect(id);
+        if do_requests_fail { by_gossip.max(Liveness::Suspect) } else { by_gossip }
     }
 
     /// Publishes a new view if something has changed. An unchanged view is kept, because a new one has a cost.
-    pub(super) fn publish_view(&mut self) {
-        let overdue = self.members_without_records();
-        let (gossip, topology) = (&self.gossip, self.topology());
-        // A new member is neither down nor back before its first record is due.
-        let known = topology.members().iter().map(|member| member.id).filter(|id| gossip.members().info(*id).is_some());
-        let states: HashMap<_, _> =
-            known.map(|id| (id, self.liveness(id))).chain(overdue.into_iter().map(|id| (id, Liveness::Down))).collect();
-        let published = self.task.published.load();
-        let unchanged = states == self.states
-            && published.view.is_some() == self.serving
-            && published.view.as_ref().is_none_or(|view| view.distances() == gossip.distances())
-            && published.may_have_forked == self.chain.may_have_forked()
-            && published.out_of_reach.len() == self.out_of_reach().count();
-        drop(published);
-        if !unchanged {
-            for info in gossip.members().infos() {
-                let (was, is) = (self.states.get(&info.id), states.get(&info.id));
-                note_liveness(&self.task.history, &info, was.copied(), is.copied());
-            }
-            self.states = states;
-            self.publish();
+    pub(super) fn refresh_view(&mut self) {
+        let liveness = self.liveness_of_members();
+        if liveness == self.published_liveness && self.is_rest_of_view_current() {
+            return;
         }
+
+        for info in self.gossip.members().infos() {
+            let before = self.published_liveness.get(&info.id).copied();
+            let after = liveness.get(&info.id).copied();
+            note_liveness(&self.task.history, &info, before, after);
+        }
+        self.published_liveness = liveness;
+        self.publish();
     }
 
-    /// The members whose first record is overdue.
-    fn members_without_records(&mut self) -> Vec<NodeId> {
-        let (now, members) = (self.now(), self.topology().members().iter().filter(|member| member.role != Role::Lost));
-        let unheard = members.map(|member| member.id).filter(|id| self.gossip.members().info(*id).is_none());
-        self.unheard_since = unheard.map(|id| (id, self.unheard_since.get(&id).copied().unwrap_or(now))).collect();
-        let is_overdue = |since: Duration| now >= since + FIRST_RECORD_MAX && !mutant("awaits first records");
-        self.unheard_since.iter().filter(|(_, since)| is_overdue(**since)).map(|(id, _)| *id).collect()
+    /// The current liveness of the members. A new member is left out until its first record arrives or is overdue, so
+    /// that it is reported neither as down nor as back.
+    fn liveness_of_members(&mut self) -> HashMap<NodeId, Liveness> {
+        let overdue = self.members_with_overdue_records();
+
+        let mut liveness = HashMap::new();
+        for member in self.topology().members() {
+            if self.gossip.members().info(member.id).is_some() {
+                liveness.insert(member.id, self.liveness(member.id));
+            }
+        }
+        for id in overdue {
+            liveness.insert(id, Liveness::Down);
+        }
+        liveness
     }
 
-    /// The other members that may not know the address of this node.
+    /// Whether the published state is up to date in what [`refresh_view`](Self::refresh_view) watches besides liveness.
+    fn is_rest_of_view_current(&self) -> bool {
+        let published = self.task.published.load();
+        let is_view_current = match &published.view {
+            Some(view) => self.serving && view.distances() == self.gossip.distances(),
+            None => !self.serving,
+        };
+
+        is_view_current
+            && published.may_have_forked == self.chain.may_have_forked()
+            && published.out_of_reach.len() == self.out_of_reach().count()
+    }
+
+    /// Updates `unheard_since`, and returns the members whose first record is overdue.
+    fn members_with_overdue_records(&mut self) -> Vec<NodeId> {
+        let now = self.now();
+
+        let mut unheard_since = HashMap::new();
+        for member in self.topology().members() {
+            if member.role != Role::Lost && self.gossip.members().info(member.id).is_none() {
+                let since = self.unheard_since.get(&member.id).copied().unwrap_or(now);
+                unheard_since.insert(member.id, since);
+            }
+        }
+        self.unheard_since = unheard_since;
+
+        if mutant("awaits first records") {
+            return Vec::new();
+        }
+        let overdue = self.unheard_since.iter().filter(|(_, since)| now >= **since + FIRST_RECORD_MAX);
+        overdue.map(|(id, _)| *id).collect()
+    }
+
+    /// The other members that have not connected to this node since it started, and so may not know its address.
     pub(super) fn out_of_reach(&self) -> impl Iterator<Item = NodeId> {
         let members = self.topology().members().iter().map(|member| member.id);
         members.filter(|node| *node != self.task.this.id && !self.gossip.reached_by().contains(node))
     }
 
+    /// Replaces the state that the rest of the node sees, whether or not it has changed.
     pub(super) fn publish(&self) {
-        let view = self.serving.then_some(self.topology()).map(|topology| {
-            let is_lost = |id| topology.member(id).is_some_and(|member| member.role == Role::Lost);
-            let unknown = |id| if is_lost(id) { Liveness::Down } else { Liveness::Suspect };
-            let state = |id| self.states.get(&id).copied().unwrap_or_else(|| unknown(id));
-            Arc::new(
-                View::new(self.task.this.id, topology.clone(), state)
-                    .with_distances(self.gossip.distances().clone())
-                    .with_measurements(self.task.health.verdict().routing.clone()),
-            )
-        });
+        let view = if self.serving { Some(Arc::new(self.build_view())) } else { None };
+
         let mut members = self.gossip.members().infos();
         members.sort_by(|a, b| a.name.cmp(&b.name));
+
+        let lacks_topology_votes = self.chain.decisions.state().lacks_votes;
+        let lacks_catalogue_votes =
+            self.catalogue.as_ref().is_some_and(|catalogue| catalogue.machine.state().lacks_votes);
+
         self.task.publish(Published {
             bootstrap_record: Some(self.bootstrap_record.clone()),
             view,
@@ -290,12 +369,27 @@ impl Member {
             installed: self.chain.installation.installed,
             is_given_up: self.is_given_up(),
             are_hints_given_up: self.are_hints_given_up(),
-            lacks_votes: self.chain.decisions.state().lacks_votes
-                || self.catalogue.as_ref().is_some_and(|catalogue| catalogue.machine.state().lacks_votes),
+            lacks_votes: lacks_topology_votes || lacks_catalogue_votes,
             may_have_forked: self.chain.may_have_forked(),
             upgrade: self.upgrade_status(),
             end: self.end.clone(),
         });
+    }
+
+    fn build_view(&self) -> View {
+        View::new(self.task.this.id, self.topology().clone(), |id| self.liveness_in_view(id))
+            .with_distances(self.gossip.distances().clone())
+            .with_measurements(self.task.health.verdict().routing.clone())
+    }
+
+    fn liveness_in_view(&self, id: NodeId) -> Liveness {
+        if let Some(liveness) = self.published_liveness.get(&id) {
+            return *liveness;
+        }
+
+        // This node has no record of the member, which is either lost or new.
+        let is_lost = self.topology().member(id).is_some_and(|member| member.role == Role::Lost);
+        if is_lost { Liveness::Down } else { Liveness::Suspect }
     }
 }
 
@@ -306,23 +400,27 @@ impl HasDurableState for Member {
 
     fn on_file_thread(&self, job: impl FnOnce(&mut Files) -> Continuation<Self> + Send + 'static) {
         let events = self.task.events.clone();
-        self.task.files.run(move |files| drop(events.send(MembershipEvent::ForMember(job(files)))));
+        self.task.files.run(move |files| {
+            let continuation = job(files);
+            // Sending fails only when the process ends.
+            let _ = events.send(MembershipEvent::ForMember(continuation));
+        });
     }
 }
 
-/// Records that a member went down or came back, for the operator. A suspicion is too short-lived for that.
-fn note_liveness(history: &EventLog, info: &NodeInfo, was: Option<Liveness>, is: Option<Liveness>) {
-    let (name, address) = (&info.name, &info.peer_addr);
-    match (was == Some(Liveness::Down), is == Some(Liveness::Down)) {
-        (false, true) => {
-            tracing::warn!(name, address, node = %info.id, "a member is down");
-            reached("members declared down");
-            history.note(EventKind::Down, name, address, "");
-        }
-        (true, false) => {
-            tracing::info!(name, address, node = %info.id, "a member is back");
-            history.note(EventKind::Up, name, address, "");
-        }
-        _ => {}
+/// Records for the operator that a member went down or came back. A suspicion is too short-lived to be recorded.
+fn note_liveness(history: &EventLog, info: &NodeInfo, before: Option<Liveness>, after: Option<Liveness>) {
+    let name = &info.name;
+    let address = &info.peer_addr;
+    let was_down = before == Some(Liveness::Down);
+    let is_down = after == Some(Liveness::Down);
+
+    if is_down && !was_down {
+        tracing::warn!(name, address, node = %info.id, "a member is down");
+        reached("members declared down");
+        history.note(EventKind::Down, name, address, "");
+    } else if was_down && !is_down {
+        tracing::info!(name, address, node = %info.id, "a member is back");
+        history.note(EventKind::Up, name, address, "");
     }
 }

@@ -1,4 +1,7 @@
-//! Why a change of the members is refused.
+//! The reasons for which a node refuses a requested membership change, such as `rondo leave` or `rondo remove`.
+//!
+//! The topology checks most requests itself. It does not know which members are up, so [`check_liveness`] adds the
+//! rules that depend on that, before the request goes to the voters.
 
 use rondo_ring::topology::{Change, ChangeRefused, Role};
 use rondo_ring::{Liveness, NodeId, View};
@@ -31,21 +34,32 @@ pub enum ChangeError {
     NotServing,
 }
 
-/// Refuses to give up a member that is alive, and to wait for the data of one that is not.
+/// Refuses a change that would abandon the data of a member that is alive, or wait for the data of one that is down.
 pub(crate) fn check_liveness(view: &View, change: &Change) -> Result<(), ChangeError> {
-    let of = |id: &NodeId| view.topology().member(*id).filter(|member| member.role != Role::Lost);
+    let topology = view.topology();
+    let member_unless_lost = |id: &NodeId| topology.member(*id).filter(|member| member.role != Role::Lost);
     let is_down = |id: &NodeId| view.liveness(*id) == Liveness::Down;
+
     match change {
-        Change::Remove(id) | Change::Replace { lost: id, .. } if !is_down(id) => {
-            of(id).map_or(Ok(()), |member| Err(ChangeError::Alive { name: member.name.clone() }))
+        Change::Remove(id) | Change::Replace { lost: id, .. } => {
+            if !is_down(id)
+                && let Some(member) = member_unless_lost(id)
+            {
+                return Err(ChangeError::Alive { name: member.name.clone() });
+            }
         }
-        Change::Leave(id) if is_down(id) => {
-            of(id).map_or(Ok(()), |member| Err(ChangeError::Down { name: member.name.clone() }))
+        Change::Leave(id) => {
+            if is_down(id)
+                && let Some(member) = member_unless_lost(id)
+            {
+                return Err(ChangeError::Down { name: member.name.clone() });
+            }
         }
-        Change::Regions(places) => {
-            let down = view.topology().members().iter().map(|member| member.id).filter(is_down).collect();
-            Ok(view.topology().check_reach(places, &down)?)
+        Change::Regions(slots) => {
+            let down = topology.members().iter().map(|member| member.id).filter(is_down).collect();
+            topology.check_reach(slots, &down)?;
         }
-        _ => Ok(()),
+        _ => {}
     }
+    Ok(())
 }

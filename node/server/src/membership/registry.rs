@@ -1,5 +1,11 @@
-//! The registry: properties of buckets and access tokens below cluster version 7, until the catalogue has taken them over.
-//! A change is durable here before it takes effect and is passed on. Only the revocation of a token takes effect at once.
+//! The registry, which holds the bucket properties and access tokens of a cluster that has no catalogue yet.
+//!
+//! Below cluster version 7, the voters do not decide on these entries. Any member changes an entry, gossip spreads it,
+//! and the highest version wins. After the upgrade, the catalogue imports the entries and the registry is emptied.
+//!
+//! A change comes from a client ([`Member::edit_registry`]) or from another node ([`Member::merge_registry_entries`]).
+//! It is on this node's disk before it takes effect here and is passed on. Only the revocation of a token takes effect
+//! at once.
 
 use std::collections::BTreeSet;
 
@@ -19,27 +25,30 @@ use crate::time::SystemClock;
 const BUCKETS_MAX: usize = Registry::ENTRIES_MAX - access::TOKENS_MAX;
 
 /// The registry, and its changes on the way to the disk.
-pub(super) struct Properties {
+pub(super) struct RegistryState {
     /// The registry with every change, including those that are not durable yet.
     newest: Registry,
-    /// Changes since the last write began.
-    next: Changes,
-    writes: Writes<RegistryChanges, Member>,
+    /// The entries that have changed since the last write began.
+    unsaved: ChangedNames,
+    writes: Writes<RegistrySnapshot, Member>,
 }
 
-/// Names of the entries that other nodes have changed, and of those that clients have set here.
+/// The names of changed entries, by the origin of the change.
 #[derive(Default, PartialEq)]
-struct Changes {
+struct ChangedNames {
     from_peers: BTreeSet<String>,
-    set: Vec<String>,
+    from_clients: Vec<String>,
 }
 
-/// A registry, and what is new in it.
-pub(super) struct RegistryChanges(Registry, Changes);
+/// The registry as one write stores it, and the entries that are new in that write.
+pub(super) struct RegistrySnapshot {
+    registry: Registry,
+    changed: ChangedNames,
+}
 
-impl Properties {
+impl RegistryState {
     pub(super) fn new(registry: Registry) -> Self {
-        Self { newest: registry, next: Changes::default(), writes: Writes::new(None) }
+        Self { newest: registry, unsaved: ChangedNames::default(), writes: Writes::new(None) }
     }
 
     pub(super) fn newest(&self) -> &Registry {
@@ -48,24 +57,69 @@ impl Properties {
 }
 
 impl Member {
-    /// Applies an edit to the newest entries. The client is answered when it is durable and in force here.
+    /// Applies a client's edit to the newest entries. The client gets its response once the edit is durable and in
+    /// force on this node. Other members do not confirm it, so the set of members in the response is empty.
     pub(super) fn edit_registry(&mut self, mut edit: PendingEdit) {
-        let writes = edit.apply(&self.properties.newest);
-        let set = writes.into_iter().map(|(name, value)| self.set_entry(&name, value).map(|()| name));
-        match set.collect::<Result<Vec<_>, _>>() {
-            Ok(names) if !names.is_empty() => self.properties.next.set.extend(names),
-            result => return drop(edit.reply.send(result.map(|_| BTreeSet::new()))),
+        let mut names = Vec::new();
+        for (name, value) in edit.apply(&self.registry.newest) {
+            if let Err(error) = self.set_entry(&name, value) {
+                let _ = edit.reply.send(Err(error));
+                return;
+            }
+            names.push(name);
         }
-        self.task.access.revoke_missing(&self.properties.newest);
-        self.once_durable::<RegistryChanges>(|_, written| {
-            let _ = edit.reply.send(written.map(|()| BTreeSet::new()).map_err(BucketError::Storage));
+
+        if names.is_empty() {
+            let _ = edit.reply.send(Ok(BTreeSet::new()));
+            return;
+        }
+
+        self.registry.unsaved.from_clients.extend(names);
+        self.task.access.revoke_missing(&self.registry.newest);
+        self.once_durable::<RegistrySnapshot>(|_, written| {
+            let result = written.map(|()| BTreeSet::new()).map_err(BucketError::Storage);
+            let _ = edit.reply.send(result);
         });
     }
 
-    /// Empties the registry once the catalogue is in force, so that its tokens can never count again.
+    /// Sets an entry of the newest registry. `None` deletes it.
+    fn set_entry(&mut self, name: &str, value: Option<String>) -> Result<(), BucketError> {
+        if self.registry.writes.is_full() {
+            return Err(BucketError::Undecided(EditError::Busy));
+        }
+
+        let registry = &mut self.registry.newest;
+        let bucket_count = registry.entries().filter(|entry| !access::is_token(&entry.name)).count();
+        let is_new_bucket = registry.get(name).is_none() && !access::is_token(name);
+        if is_new_bucket && bucket_count >= BUCKETS_MAX {
+            return Err(BucketError::TooMany(BUCKETS_MAX));
+        }
+
+        match registry.set(name, value, self.task.this.id, SystemClock.now_us()) {
+            Ok(_) => Ok(()),
+            Err(RegistryError::Full(entries_max)) => Err(BucketError::TooMany(entries_max)),
+            Err(error @ RegistryError::TooLarge(_)) => Err(BucketError::Storage(error.to_string())),
+        }
+    }
+
+    /// Merges entries that another node has sent.
+    pub(super) fn merge_registry_entries(&mut self, entries: Vec<Entry>) {
+        if self.has_registry_ended() {
+            return;
+        }
+
+        let changed = self.registry.newest.merge(entries, SystemClock.now_us());
+        self.registry.unsaved.from_peers.extend(changed);
+        self.task.access.revoke_missing(&self.registry.newest);
+        self.store::<RegistrySnapshot>();
+    }
+
+    /// Empties the registry once the catalogue is in force, so that its tokens can never become valid again.
     pub(super) fn end_registry(&mut self) {
-        if std::mem::take(&mut self.properties.newest).entries().next().is_some() {
-            // If this fails, the next start repeats it.
+        let ended = std::mem::take(&mut self.registry.newest);
+        let had_entries = ended.entries().next().is_some();
+        if had_entries {
+            // If this write fails, the next start repeats it.
             self.write(|files| files.save_registry(&[]), |_, _| {});
         }
     }
@@ -73,61 +127,46 @@ impl Member {
     fn has_registry_ended(&self) -> bool {
         self.catalogue.as_ref().is_some_and(CatalogueChain::is_complete)
     }
-
-    fn set_entry(&mut self, name: &str, value: Option<String>) -> Result<(), BucketError> {
-        if self.properties.writes.is_full() {
-            return Err(BucketError::Undecided(EditError::Busy));
-        }
-        let registry = &mut self.properties.newest;
-        let buckets = registry.entries().filter(|entry| !access::is_token(&entry.name)).count();
-        if buckets >= BUCKETS_MAX && registry.get(name).is_none() && !access::is_token(name) {
-            return Err(BucketError::TooMany(BUCKETS_MAX));
-        }
-        let set = registry.set(name, value, self.task.this.id, SystemClock.now_us());
-        set.map(drop).map_err(|error| match error {
-            RegistryError::Full(most) => BucketError::TooMany(most),
-            RegistryError::TooLarge(_) => BucketError::Storage(error.to_string()),
-        })
-    }
-
-    /// Merges entries that another node has sent.
-    pub(super) fn take_entries(&mut self, entries: Vec<Entry>) {
-        if self.has_registry_ended() {
-            return;
-        }
-        let changed = self.properties.newest.merge(entries, SystemClock.now_us());
-        self.properties.next.from_peers.extend(changed);
-        self.task.access.revoke_missing(&self.properties.newest);
-        self.store::<RegistryChanges>();
-    }
 }
 
-impl Durable<Member> for RegistryChanges {
+impl Durable<Member> for RegistrySnapshot {
     const NAME: &str = "bucket properties";
 
     fn writes(member: &mut Member) -> &mut Writes<Self, Member> {
-        &mut member.properties.writes
+        &mut member.registry.writes
     }
 
     fn unsaved(member: &mut Member) -> Option<Save<Self>> {
-        let changes = Some(std::mem::take(&mut member.properties.next)).filter(|next| *next != Changes::default())?;
-        let state = Self(member.properties.newest.clone(), changes);
-        Some(Box::new(move |files| files.save_registry(&Vec::from_iter(state.0.entries())).map(|()| state)))
+        let changed = std::mem::take(&mut member.registry.unsaved);
+        if changed == ChangedNames::default() {
+            return None;
+        }
+
+        let snapshot = Self { registry: member.registry.newest.clone(), changed };
+        Some(Box::new(move |files| {
+            files.save_registry(&Vec::from_iter(snapshot.registry.entries()))?;
+            Ok(snapshot)
+        }))
     }
 
-    /// From here on, gossip keeps the registry that is on disk.
+    /// Puts the stored registry into force, and moves it to gossip, which keeps it from now on and spreads the changes.
     fn on_stored(member: &mut Member, _: Option<Self>) {
-        let stored = member.properties.writes.durable.take();
-        let Some(Self(registry, changes)) = stored.filter(|_| !member.has_registry_ended()) else { return };
+        let Some(Self { registry, changed }) = member.registry.writes.durable.take() else { return };
+        if member.has_registry_ended() {
+            return;
+        }
+
         member.task.buckets.take(&registry, &member.task.store);
         member.task.access.take(&registry);
-        member.gossip.adopt(registry.clone(), changes.from_peers.into_iter().collect());
-        member.gossip.publish(registry, changes.set);
+
+        member.gossip.adopt(registry.clone(), changed.from_peers.into_iter().collect());
+        member.gossip.publish(registry, changed.from_clients);
     }
 
-    /// Other nodes send their changes again.
+    /// Goes back to the registry on disk. The changes of other nodes are not lost, because they are sent again.
     fn withdraw(member: &mut Member) -> bool {
-        (member.properties.newest, member.properties.next) = (member.gossip.registry().clone(), Changes::default());
+        member.registry.newest = member.gossip.registry().clone();
+        member.registry.unsaved = ChangedNames::default();
         true
     }
 }

@@ -1,7 +1,14 @@
-//! The later start of this node for which a process has ended (G11).
+//! Handles the news that this node has a *successor*: a process with the same node id and a later start.
 //!
-//! Gossip can remember a start that the members' records of the disk lack. If the next start went by those records alone, it
-//! could count no higher than that one, and would end again.
+//! Each start of a node has a number. If several processes have one id, the one that started last is the member, and
+//! the others end (G11). Before a process ends for this reason, it stores the successor's number in the data directory.
+//! Otherwise the node could end again and again:
+//!
+//! 1. A disk is restored from an old copy, and the node starts on it.
+//! 2. Gossip remembers a later start, which the members' records of this disk lack. The process ends.
+//! 3. The next process takes its number from those records alone, so the number is still no higher. It ends too.
+//!
+//! With the stored number, the process in step 3 treats its disk as stale, and takes a number above the successor's.
 
 use rondo_gossip::NodeInfo;
 use rondo_storage::store::{DataDirectory, DirectoryError, StartVerdict};
@@ -12,32 +19,40 @@ const FILE: &str = "successor.json";
 
 /// Decides how this process ends, after it has heard of a later start of its node.
 ///
-/// Two processes cannot have one port, so a successor at this address has ended. One at another address may be running. If this
-/// process started again, the two would take each other's place for ever.
-pub(crate) fn end(this: &NodeInfo, successor: &NodeInfo) -> ProcessEnd {
+/// Two processes cannot listen on one port, so a successor at this address has ended, and this node can restart. A
+/// successor at another address may be running. If this node restarted, the two would replace each other for ever.
+pub(crate) fn process_end(this: &NodeInfo, successor: &NodeInfo) -> ProcessEnd {
     let start = successor.start;
-    if (&successor.peer_addr, successor.peer_socket) == (&this.peer_addr, this.peer_socket) {
+    let has_same_address = successor.peer_addr == this.peer_addr && successor.peer_socket == this.peer_socket;
+    if has_same_address {
         ProcessEnd::Outdated { start }
     } else {
         ProcessEnd::Succeeded { address: successor.peer_addr.clone(), start }
     }
 }
 
-/// Stores the counter of the later start.
+/// Stores the number of the successor's start.
 pub(crate) fn note(directory: &DataDirectory, start: u64) -> Result<(), DirectoryError> {
     directory.put_record(FILE, &start)
 }
 
-/// Corrects the verdict of the members' records by the start that was noted.
-pub(crate) fn evaluate(directory: &DataDirectory, verdict: StartVerdict) -> Result<StartVerdict, DirectoryError> {
-    let noted = directory.get_record(FILE)?;
-    Ok(noted.map_or(verdict, |noted| after(noted, directory.starts().counter(), verdict)))
+/// Corrects the verdict on this disk, which comes from the members' records, if an earlier process has stored the
+/// start of a successor.
+pub(crate) fn correct_verdict(
+    directory: &DataDirectory,
+    verdict: StartVerdict,
+) -> Result<StartVerdict, DirectoryError> {
+    match directory.get_record(FILE)? {
+        Some(successor_start) => Ok(corrected(successor_start, directory.starts().counter(), verdict)),
+        None => Ok(verdict),
+    }
 }
 
-fn after(noted: u64, counter: u64, verdict: StartVerdict) -> StartVerdict {
+fn corrected(successor_start: u64, own_start: u64, verdict: StartVerdict) -> StartVerdict {
     match verdict {
-        StartVerdict::Stale { highest_seen } => StartVerdict::Stale { highest_seen: highest_seen.max(noted) },
-        _ if noted >= counter => StartVerdict::Stale { highest_seen: noted },
+        StartVerdict::Stale { highest_seen } => StartVerdict::Stale { highest_seen: highest_seen.max(successor_start) },
+        _ if successor_start >= own_start => StartVerdict::Stale { highest_seen: successor_start },
+        // The node's starts have overtaken the successor's, so the file no longer matters.
         verdict => verdict,
     }
 }
@@ -55,10 +70,10 @@ mod tests {
             for noted in [3, 7] {
                 let mut starts = StartHistory::default();
                 (0..3).for_each(|_| starts.count(ActorId(1)));
-                starts.serve(after(noted, starts.counter(), verdict), ActorId(2));
+                starts.serve(corrected(noted, starts.counter(), verdict), ActorId(2));
                 assert_eq!(starts.counter(), noted + 1, "{verdict:?}");
                 starts.count(ActorId(2));
-                assert_eq!(after(noted, starts.counter(), StartVerdict::Confirmed), StartVerdict::Confirmed);
+                assert_eq!(corrected(noted, starts.counter(), StartVerdict::Confirmed), StartVerdict::Confirmed);
             }
         }
     }

@@ -1,5 +1,8 @@
-//! What the membership task has in both of its states: the other parts of the node, and the machine of the founding.
-//! A member still needs that machine, to answer founders that are late and nodes that look for a cluster.
+//! The part of the membership task that exists both before and after this node has become a member.
+//!
+//! [`Task`] holds the handles to the rest of the node, and drives the bootstrap state machine, which forms a new
+//! cluster or joins an existing one. Every event is offered to that machine first ([`Task::offer_to_bootstrap`]). A
+//! member still needs it, to respond to initial members that are late and to nodes that look for a cluster.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,7 +14,7 @@ use rondo_gossip::{Bootstrap, BootstrapRecord, BootstrapState, Message, NodeInfo
 use rondo_storage::store::Store;
 use tokio::sync::{mpsc, watch};
 
-use super::durable::{Durable, HasDurableState, Save, Writes};
+use super::durable::{Durable, HasDurableState, Save, Writes, response_if_stored};
 use super::{Continuation, MembershipEvent, Network, NodeHealth, OnReply, Published};
 use crate::base::drain::DrainState;
 use crate::base::events::EventLog;
@@ -21,7 +24,9 @@ use crate::membership::files::{FileWriter, Files};
 use crate::membership::transfer_table::TransferTable;
 use crate::time::Clock;
 
+/// What the membership task has in both of its states.
 pub(super) struct Task {
+    /// This node's record.
     pub(super) this: NodeInfo,
     pub(super) seeds: Vec<String>,
     pub(super) files: FileWriter,
@@ -37,69 +42,88 @@ pub(super) struct Task {
     pub(super) clock: Clock,
     pub(super) health: Arc<NodeHealth>,
     pub(super) published: Arc<ArcSwap<Published>>,
+    /// Signals that `published` was replaced.
     pub(super) changed: watch::Sender<()>,
+    /// The task's own queue, to which callbacks and other threads send their results.
     pub(super) events: mpsc::UnboundedSender<MembershipEvent>,
 }
 
 impl Task {
-    /// The cluster, once its founding is durable.
+    /// The record of this node's cluster, once it is durable.
     pub(super) fn bootstrap_record(&self) -> Option<&BootstrapRecord> {
-        if let Some(BootstrapState::Formed(bootstrap_record)) = &self.bootstrap_writes.durable {
-            Some(bootstrap_record)
-        } else {
-            None
+        match &self.bootstrap_writes.durable {
+            Some(BootstrapState::Formed(bootstrap_record)) => Some(bootstrap_record),
+            _ => None,
         }
     }
 
-    /// Does the part of the founding. Returns the event unless that was all.
-    pub(super) fn take(&mut self, event: MembershipEvent) -> Option<MembershipEvent> {
+    /// Lets the bootstrap state machine handle an event. Returns the event if the caller has to handle it too, or
+    /// instead.
+    pub(super) fn offer_to_bootstrap(&mut self, event: MembershipEvent) -> Option<MembershipEvent> {
         match event {
-            MembershipEvent::Message { from, message, reply } if is_of_bootstrap(&message) => {
+            MembershipEvent::Message { from, message, reply } if is_bootstrap_message(&message) => {
                 self.learn_addresses(&message);
-                let answer = self.bootstrap.handle(from, message, self.clock.now());
+                let response = self.bootstrap.handle(from, message, self.clock.now());
                 self.once_durable::<BootstrapState>(move |_, written| {
-                    let _ = reply.send(written.map_or_else(Message::Declined, |()| answer));
+                    let _ = reply.send(response_if_stored(response, written));
                 });
+                None
             }
-            MembershipEvent::Reply { from, request, message }
-                if is_of_bootstrap(&request.message) || matches!(request.message, Message::Join(..)) =>
-            {
+            MembershipEvent::Reply { from, request, message } if is_sent_by_bootstrap(&request.message) => {
                 self.learn_addresses(&message);
                 self.bootstrap.on_answer_at(&request.address, from);
                 self.bootstrap.reply(from, &request.message, message, self.clock.now());
                 self.store::<BootstrapState>();
+                None
             }
-            MembershipEvent::BootstrapWritten(then) => then(self),
+            MembershipEvent::BootstrapWritten(continuation) => {
+                continuation(self);
+                None
+            }
             MembershipEvent::Tick => {
-                self.tick();
-                return Some(event);
+                self.update_own_socket();
+                self.tick_bootstrap();
+                Some(event)
             }
-            other => return Some(other),
+            other => Some(other),
         }
-        None
     }
 
-    fn tick(&mut self) {
-        // Other nodes try this socket address before they look up the host name.
-        let socket = self.network.own_socket().filter(|_| self.this.peer_addr.parse::<SocketAddr>().is_err());
-        if std::mem::replace(&mut self.this.peer_socket, socket) != socket {
-            self.bootstrap.set_socket(socket);
+    /// If this node advertises a host name, it also announces its socket address. Other nodes try that address before
+    /// they look up the name.
+    fn update_own_socket(&mut self) {
+        let own_socket = self.network.own_socket();
+        let advertises_host_name = self.this.peer_addr.parse::<SocketAddr>().is_err();
+        let announced = if advertises_host_name { own_socket } else { None };
+
+        if self.this.peer_socket != announced {
+            self.this.peer_socket = announced;
+            self.bootstrap.set_socket(announced);
         }
-        // G1: a request is sent only after the state that it depends on is durable.
-        if !self.bootstrap_writes.is_writing {
-            let requests = self.bootstrap.tick(self.clock.now(), random_id());
-            self.once_durable::<BootstrapState>(|task, written| {
-                if written.is_ok() {
-                    requests.into_iter().for_each(|request| task.call(request));
+    }
+
+    /// Sends the bootstrap requests that are due, once the state that they depend on is durable (G1).
+    fn tick_bootstrap(&mut self) {
+        if self.bootstrap_writes.is_writing {
+            return;
+        }
+
+        let requests = self.bootstrap.tick(self.clock.now(), random_id());
+        self.once_durable::<BootstrapState>(|task, written| {
+            if written.is_ok() {
+                for request in requests {
+                    task.call(request);
                 }
-            });
-        }
+            }
+        });
     }
 
-    /// Records the addresses of candidates. Some are only known from what other nodes say.
+    /// Records the addresses in an introduction: the sender's own, and those of the other nodes that it knows to be
+    /// looking for a cluster. This node may have no other source for the latter.
     fn learn_addresses(&self, message: &Message) {
         let Message::Introduce(candidates) = message else { return };
         self.network.learn(&candidates.this.peer_addr, candidates.this.peer_socket);
+
         for known in &candidates.known {
             if known.peer_socket.is_some() && known.node != self.this.id {
                 self.network.learn(&known.peer_addr, known.peer_socket);
@@ -107,15 +131,19 @@ impl Task {
         }
     }
 
+    /// Sends a request. If a response comes, the task gets it as a [`MembershipEvent::Reply`].
     pub(super) fn call(&self, request: Request) {
-        let events = self.events.clone();
         let Request { address, node, message } = request.clone();
+
+        let events = self.events.clone();
         let request = Box::new(request);
-        let reply: OnReply =
-            Box::new(move |from, message| drop(events.send(MembershipEvent::Reply { from, request, message })));
-        self.network.call(address, node, message, reply);
+        let on_reply: OnReply = Box::new(move |from, message| {
+            let _ = events.send(MembershipEvent::Reply { from, request, message });
+        });
+        self.network.call(address, node, message, on_reply);
     }
 
+    /// Replaces the state that the rest of the node sees, and wakes the tasks that wait for a change.
     pub(super) fn publish(&self, published: Published) {
         self.published.store(Arc::new(published));
         self.changed.send_replace(());
@@ -129,8 +157,11 @@ impl HasDurableState for Task {
 
     fn on_file_thread(&self, job: impl FnOnce(&mut Files) -> Continuation<Self> + Send + 'static) {
         let events = self.events.clone();
-        // Sending fails only when the process ends.
-        self.files.run(move |files| drop(events.send(MembershipEvent::BootstrapWritten(job(files)))));
+        self.files.run(move |files| {
+            let continuation = job(files);
+            // Sending fails only when the process ends.
+            let _ = events.send(MembershipEvent::BootstrapWritten(continuation));
+        });
     }
 }
 
@@ -143,18 +174,30 @@ impl Durable<Task> for BootstrapState {
 
     fn unsaved(task: &mut Task) -> Option<Save<Self>> {
         let state = task.bootstrap_writes.changed(task.bootstrap.state())?;
-        let admission = task.bootstrap.admission().filter(|_| task.bootstrap_record().is_none()).cloned();
+
+        // A node that joins stores its admission with the write that makes it a member, and never again.
+        let is_member = task.bootstrap_record().is_some();
+        let admission = if is_member { None } else { task.bootstrap.admission().cloned() };
+
         Some(Box::new(move |files| {
-            admission.map_or(Ok(()), |admission| files.save_admission(&admission))?;
-            files.save_bootstrap(&state).map(|()| state)
+            if let Some(admission) = admission {
+                files.save_admission(&admission)?;
+            }
+            files.save_bootstrap(&state)?;
+            Ok(state)
         }))
     }
 }
 
-/// Whether the state machine of the founding handles this message.
-fn is_of_bootstrap(message: &Message) -> bool {
+/// Whether the bootstrap state machine responds to this request.
+fn is_bootstrap_message(message: &Message) -> bool {
     use Message::{AskOutcome, Commit, Formed, Introduce, Propose};
     matches!(message, Introduce(_) | Formed(_) | Propose(_) | Commit(_) | AskOutcome(_))
+}
+
+/// Whether the bootstrap state machine sends this request. It also sends `Join`, to which only a member can respond.
+fn is_sent_by_bootstrap(message: &Message) -> bool {
+    is_bootstrap_message(message) || matches!(message, Message::Join(..))
 }
 
 /// Returns 128 random bits.

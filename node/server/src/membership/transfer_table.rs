@@ -1,4 +1,9 @@
-//! The state of this node's transfers, which decides when it may install a topology or leave.
+//! The state of this node's partition transfers, shared between the tasks that need it.
+//!
+//! When the topology changes, a node copies the partitions that it gains, and removes its *leftovers*: the rows of
+//! partitions of which it is not a replica. The state machine [`Transfers`] decides what to do next, and
+//! `background/transfers.rs` does it. The membership task reads the same machine, to report progress to the voters and
+//! to learn when this node may install a topology or leave the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +21,7 @@ use crate::time::Clock;
 /// How often the topology and the leftovers of partitions are checked.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What this node copies and removes. The membership task reads it, and `background/transfers.rs` carries it out.
+/// The state machine of the transfers, with the signals that wake the tasks that wait for it.
 pub(crate) struct TransferTable {
     pub(crate) machine: Mutex<Transfers>,
     pub(crate) store: Arc<Store>,
@@ -25,21 +30,29 @@ pub(crate) struct TransferTable {
     pub(crate) work: Notify,
     /// Notified when a partition was removed.
     pub(crate) removed: Notify,
-    /// Notified when an exchange has made a step, or the topology has changed.
+    /// Notified after each [`step`](Self::step): a copy has made progress, or the topology has changed.
     stepped: Notify,
-    /// Notified when no more rows are about to arrive. Many copies wait for that, so they do not all check it after each step.
+    /// Notified when no more rows are about to arrive. Many copies wait for this condition, and a separate signal saves
+    /// them from checking it after every step.
     pub(crate) quiet: Notify,
 }
 
 impl TransferTable {
-    /// `installed`: the topology for which the leftovers of this disk were removed last.
+    /// `installed` is the epoch of the last topology for which the leftovers on this disk were removed.
     pub(crate) fn new(this: NodeId, installed: Epoch, store: Arc<Store>, clock: Clock) -> Self {
-        let machine = Mutex::new(Transfers::new(this, installed));
-        let [work, removed, stepped, quiet] = std::array::from_fn(|_| Notify::new());
-        Self { machine, store, clock, work, removed, stepped, quiet }
+        Self {
+            machine: Mutex::new(Transfers::new(this, installed)),
+            store,
+            clock,
+            work: Notify::new(),
+            removed: Notify::new(),
+            stepped: Notify::new(),
+            quiet: Notify::new(),
+        }
     }
 
-    /// Waits until this node may install a topology (A7).
+    /// Waits until this node may install a topology, which is once it has removed its leftovers of the partitions that
+    /// it begins to receive (A7). `n_min` is the smallest N of the buckets that were never resized.
     pub(crate) async fn prepare(&self, topology: &Topology, n_min: ReplicationFactor) {
         while !self.machine.lock().may_install(topology, n_min) {
             self.work.notify_one();
@@ -47,29 +60,32 @@ impl TransferTable {
         }
     }
 
-    /// False if this node has never served.
+    /// Whether this node has ever prepared for a topology, in this process or an earlier one. If not, it has never
+    /// served.
     pub(crate) fn has_prepared(&self) -> bool {
         self.machine.lock().has_prepared()
     }
 
-    /// Looks for new work soon.
+    /// Makes the background task look for new work soon.
     pub(crate) fn wake(&self) {
         self.work.notify_one();
     }
 
-    /// Changes the machine, and wakes the copies that may have waited for that.
+    /// Changes the machine, and wakes the copies that may be waiting for the change.
     pub(crate) fn step(&self, change: impl FnOnce(&mut Transfers)) {
         let mut machine = self.machine.lock();
         change(&mut machine);
+
         self.stepped.notify_waiters();
         if !machine.expects_rows() {
             self.quiet.notify_waiters();
         }
     }
 
-    /// Waits until the machine says so.
+    /// Waits until a condition on the machine holds.
     pub(crate) async fn until(&self, holds: impl Fn(&Transfers) -> bool) {
         loop {
+            // Listening begins before the check, so that a step in between is not missed.
             let stepped = self.stepped.notified();
             if holds(&self.machine.lock()) {
                 return;
@@ -83,12 +99,12 @@ impl TransferTable {
         self.machine.lock().copied(&self.store)
     }
 
-    /// The resize whose rows this node has removed.
+    /// The last change of a replication factor after which this node has removed the rows that it no longer stores.
     pub(crate) fn shed(&self) -> Option<Epoch> {
         self.machine.lock().shed()
     }
 
-    /// Whether this node has nothing left of partitions that it does not own in the installed topology `epoch`.
+    /// Whether this node has no leftovers under the installed topology `epoch`.
     pub(crate) fn has_left(&self, epoch: Epoch) -> bool {
         self.machine.lock().has_left(epoch)
     }

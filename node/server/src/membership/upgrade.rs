@@ -1,4 +1,11 @@
-//! Drives upgrades, and takes an operator's commands about them. `gossip/src/upgrade.rs` has the rules.
+//! Drives the last step of an upgrade, in which the cluster version rises, and carries out an operator's commands on
+//! it.
+//!
+//! The rules are in `gossip/src/upgrade.rs`. The version rises only after each member has *pledged*, durably, never to
+//! run an earlier release again (G18). An operator can *hold* the cluster at its version, which keeps a downgrade
+//! possible, and later *finish* the upgrade (G19).
+//!
+//! The membership task calls [`Member::tick_upgrade`] on every tick while this node serves requests.
 
 use std::time::Duration;
 
@@ -9,7 +16,7 @@ use rondo_simulation::mutant;
 use tokio::sync::oneshot;
 
 use super::Membership;
-use super::durable::{Durable, HasDurableState, Save, Writes};
+use super::durable::{Durable, HasDurableState, Save, Writes, response_if_stored};
 use super::member::Member;
 use super::topology::Votes;
 
@@ -41,14 +48,14 @@ pub enum UpgradeError {
 
 /// The highest version at which an operator has held the cluster.
 type Hold = Option<ClusterVersion>;
-/// Answers the operator.
+/// Takes the result of a command to the operator.
 type UpgradeReply = oneshot::Sender<Result<(), UpgradeError>>;
 
 /// This node's part in upgrades.
 pub(super) struct UpgradeDriver {
     pub(super) machine: Upgrade,
     writes: Writes<Hold, Member>,
-    /// The commands for which clients wait, one each.
+    /// The commands that are being carried out. One operator waits for each.
     commands: Vec<(UpgradeCommand, UpgradeReply)>,
 }
 
@@ -62,27 +69,42 @@ impl UpgradeDriver {
 impl Membership {
     /// Holds or finishes an upgrade.
     pub(crate) async fn command_upgrade(&self, command: UpgradeCommand) -> Result<(), UpgradeError> {
-        let (reply, answer) = oneshot::channel();
-        self.as_member(move |member| member.command_upgrade(command, reply));
-        let answer = tokio::time::timeout(COMMAND_MAX, answer).await;
-        answer.ok().and_then(Result::ok).unwrap_or(Err(UpgradeError::Unconfirmed))
+        let (reply, response) = oneshot::channel();
+        self.as_member(move |member| member.begin_upgrade_command(command, reply));
+
+        match tokio::time::timeout(COMMAND_MAX, response).await {
+            Ok(Ok(result)) => result,
+            // The task has dropped the command, or the time is up.
+            Ok(Err(_)) | Err(_) => Err(UpgradeError::Unconfirmed),
+        }
     }
 }
 
 impl Member {
-    /// Asks the members, proposes what is due, and answers operators. Must be called often.
+    /// Asks the members about their releases, proposes what is due, and responds to operators. Must be called often.
     pub(super) fn tick_upgrade(&mut self, now: Duration) {
         let down = self.down_members(self.topology());
-        for (to, question) in self.upgrade.machine.tick(&mut self.chain.decisions, &down, now) {
+        let requests = self.upgrade.machine.tick(&mut self.chain.decisions, &down, now);
+        for (to, request) in requests {
             if to == self.task.this.id {
-                self.answer_version(question, move |member, answer| member.upgrade.machine.reply(to, &answer));
+                self.answer_version(request, move |member, response| member.upgrade.machine.reply(to, &response));
             } else {
-                self.call_member(to, Message::AskVersion(question));
+                self.call_member(to, Message::AskVersion(request));
             }
         }
+
         self.store::<Hold>();
+        self.respond_to_finished_commands();
+    }
+
+    fn respond_to_finished_commands(&mut self) {
         for (command, reply) in std::mem::take(&mut self.upgrade.commands) {
-            if let Some(result) = self.result_of(command) {
+            let result = match command {
+                UpgradeCommand::Hold => self.result_of_hold(),
+                UpgradeCommand::Finish => self.result_of_finish(),
+            };
+
+            if let Some(result) = result {
                 self.publish();
                 let _ = reply.send(result);
             } else if !reply.is_closed() {
@@ -91,31 +113,40 @@ impl Member {
         }
     }
 
-    /// Answers a question about the cluster version, once the pledge in the answer is durable.
+    /// Handles a member's request about the cluster version. The response can contain a pledge, which is stored with
+    /// the votes, so it is passed to `respond` only once they are durable.
     pub(super) fn answer_version(
         &mut self,
-        question: Question,
-        then: impl FnOnce(&mut Self, Message) + Send + 'static,
+        request: Question,
+        respond: impl FnOnce(&mut Self, Message) + Send + 'static,
     ) {
-        let answer = Message::Version(self.upgrade.machine.handle(question, &mut self.chain.decisions));
+        let response = Message::Version(self.upgrade.machine.handle(request, &mut self.chain.decisions));
         if mutant("pledges too early") {
-            return then(self, answer);
+            return respond(self, response);
         }
-        self.once_durable::<Votes>(|member, written| then(member, written.map_or_else(Message::Declined, |()| answer)));
+        self.once_durable::<Votes>(|member, written| respond(member, response_if_stored(response, written)));
     }
 
     /// Begins to carry out an operator's command.
-    fn command_upgrade(&mut self, command: UpgradeCommand, reply: UpgradeReply) {
-        if command == UpgradeCommand::Finish {
-            self.upgrade.machine.finish(self.now());
-        } else if self.is_version_on_its_way() || !self.upgrade.machine.hold(&self.chain.decisions) {
-            return drop(reply.send(Err(UpgradeError::Finishing)));
+    fn begin_upgrade_command(&mut self, command: UpgradeCommand, reply: UpgradeReply) {
+        match command {
+            UpgradeCommand::Finish => self.upgrade.machine.finish(self.now()),
+            UpgradeCommand::Hold => {
+                // It is too late for a hold once the higher version is decided, or this node has pledged.
+                let is_held = !self.is_version_on_its_way() && self.upgrade.machine.hold(&self.chain.decisions);
+                if !is_held {
+                    let _ = reply.send(Err(UpgradeError::Finishing));
+                    return;
+                }
+            }
         }
+
         self.upgrade.commands.push((command, reply));
     }
 
     pub(super) fn upgrade_status(&self) -> Status {
-        self.upgrade.machine.status(self.topology(), &self.down_members(self.topology()), self.now())
+        let down = self.down_members(self.topology());
+        self.upgrade.machine.status(self.topology(), &down, self.now())
     }
 
     /// Whether a higher version is decided, but not in force here yet.
@@ -123,20 +154,26 @@ impl Member {
         self.chain.decisions.known().cluster_version() > self.chain.in_force.cluster_version()
     }
 
-    /// `None` while the command is being carried out.
-    fn result_of(&self, command: UpgradeCommand) -> Option<Result<(), UpgradeError>> {
-        if command == UpgradeCommand::Hold {
-            return (self.upgrade.writes.durable == Some(self.upgrade.machine.held())).then_some(Ok(()));
+    /// `None` until the hold is on disk.
+    fn result_of_hold(&self) -> Option<Result<(), UpgradeError>> {
+        let is_durable = self.upgrade.writes.durable == Some(self.upgrade.machine.held());
+        if is_durable { Some(Ok(())) } else { None }
+    }
+
+    /// `None` while the cluster is still trying to raise its version.
+    fn result_of_finish(&self) -> Option<Result<(), UpgradeError>> {
+        let stage = self.upgrade_status().stage;
+        if matches!(stage, Stage::Finished) {
+            return Some(Ok(()));
         }
-        let topology = self.topology();
-        match self.upgrade_status().stage {
-            Stage::Finished => Some(Ok(())),
-            _ if self.upgrade.machine.is_ordered() || self.is_version_on_its_way() => None,
-            Stage::Waiting(obstacles) => {
-                Some(Err(UpgradeError::Waiting(obstacles.iter().map(|one| one.describe(topology)).collect())))
-            }
-            _ => Some(Err(UpgradeError::Unconfirmed)),
+        if self.upgrade.machine.is_ordered() || self.is_version_on_its_way() {
+            return None;
         }
+
+        // The attempt has ended without raising the version.
+        let Stage::Waiting(obstacles) = stage else { return Some(Err(UpgradeError::Unconfirmed)) };
+        let reasons = obstacles.iter().map(|obstacle| obstacle.describe(self.topology())).collect();
+        Some(Err(UpgradeError::Waiting(reasons)))
     }
 }
 
@@ -149,6 +186,6 @@ impl Durable<Member> for Hold {
 
     fn unsaved(member: &mut Member) -> Option<Save<Self>> {
         let held = member.upgrade.writes.changed(&member.upgrade.machine.held())?;
-        Some(Box::new(move |files| files.save_held(held).map(|()| held)))
+        Some(Box::new(move |files| files.save_upgrade_hold(held).map(|()| held)))
     }
 }

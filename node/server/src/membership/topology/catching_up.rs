@@ -1,0 +1,116 @@
+//! How a starting node catches up with the decisions that were made while it was away.
+//!
+//! The node may have missed many decisions, and may even have been removed. So it asks other members for the latest
+//! topology, and waits for their responses before it serves requests or acts on what it knows. The waits are short,
+//! because the other members may be down. Each counts from the moment at which the node has checked its disk.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rondo_gossip::decisions::Request;
+use rondo_gossip::{Message, bootstrap};
+use rondo_ring::{Epoch, NodeId};
+
+use super::{ASK_INTERVAL, TopologyChain};
+use crate::membership::catalogue::CatalogueChain;
+use crate::membership::member::Member;
+
+/// Maximum number of members that are asked, because each responds with its whole topology.
+const ASKED_MAX: usize = 16;
+/// How long the node waits for half of these members to respond.
+const RESPONSES_WAIT: Duration = Duration::from_secs(1);
+/// How long the node waits for a later catalogue, if the other members have one.
+const CATALOGUE_WAIT: Duration = Duration::from_secs(5);
+/// How long the node waits for all members that are up to connect to it, before it reports to the voter that moves
+/// partitions. It receives no partition before it reports, because writes need to reach it from then on.
+const REACHED_WAIT: Duration = Duration::from_secs(10);
+/// In a cluster without a catalogue, how long the node waits for gossip to bring the latest bucket properties. Until
+/// then it changes no bucket's replication factor.
+const REGISTRY_WAIT: Duration = Duration::from_secs(3);
+/// The epoch of the topology with which a cluster is bootstrapped.
+const INITIAL_EPOCH: Epoch = Epoch(1);
+
+impl TopologyChain {
+    /// Whether this node has been able to serve for at least `wait`.
+    fn has_waited(&self, wait: Duration, now: Duration) -> bool {
+        self.able_to_serve_since.is_some_and(|since| now >= since + wait)
+    }
+
+    /// Whether this node has done what it can to learn the latest topology.
+    pub(in crate::membership) fn is_informed(&self, this: NodeId, now: Duration) -> bool {
+        // If `topology.json` was damaged, the node starts from the initial topology. A node that joined later is
+        // missing from that topology, and must not conclude that it was removed.
+        if self.in_force.epoch() == INITIAL_EPOCH && self.in_force.member(this).is_none() {
+            return false;
+        }
+        if self.able_to_serve_since.is_none() {
+            return false;
+        }
+
+        let asked = self.in_force.members().len().saturating_sub(1).min(ASKED_MAX);
+        let have_half_responded = self.informants.len() >= asked.div_ceil(2);
+        have_half_responded || self.has_waited_for_responses(now)
+    }
+
+    /// Whether the members have had enough time to respond to this node before it serves.
+    pub(in crate::membership) fn has_waited_for_responses(&self, now: Duration) -> bool {
+        self.has_waited(RESPONSES_WAIT, now)
+    }
+
+    /// Whether the members have had enough time to connect to this node.
+    pub(in crate::membership) fn has_waited_to_be_reached(&self, now: Duration) -> bool {
+        self.has_waited(REACHED_WAIT, now)
+    }
+
+    /// Whether this node has done what it can to learn the latest catalogue.
+    pub(in crate::membership) fn has_waited_for_catalogue(&self, catalogue: &CatalogueChain, now: Duration) -> bool {
+        let has_asked = catalogue.machine.is_informed(&self.in_force) || self.has_waited_for_responses(now);
+        let has_latest = has_asked && catalogue.is_up_to_date();
+        has_latest || self.has_waited(CATALOGUE_WAIT, now)
+    }
+
+    /// Whether this node has the bucket properties that were decided before its start.
+    pub(in crate::membership) fn knows_buckets(&self, catalogue: Option<&CatalogueChain>, now: Duration) -> bool {
+        match catalogue {
+            Some(catalogue) if catalogue.is_complete() => {
+                catalogue.machine.has_caught_up(&self.in_force) && catalogue.is_up_to_date()
+            }
+            // A registry has no epoch that would show whether it is up to date, so gossip is given some time.
+            _ => self.has_waited(REGISTRY_WAIT, now),
+        }
+    }
+
+    /// The members that a starting node asks: the voters first, and then others that differ from node to node.
+    pub(in crate::membership) fn members_to_ask(&self, this: NodeId) -> BTreeSet<NodeId> {
+        let members = self.in_force.members().iter().map(|member| member.id);
+        let mut others = Vec::from_iter(members.filter(|&id| id != this));
+
+        others.sort_by_key(|id| {
+            let is_voter = self.in_force.voters().contains(id);
+            let shuffled = id.0 ^ this.0;
+            (!is_voter, shuffled)
+        });
+        others.into_iter().take(ASKED_MAX).collect()
+    }
+}
+
+impl Member {
+    /// Asks the others for the latest topology, until this node serves and at least one of them has responded. Must be
+    /// called often.
+    pub(super) fn ask_for_topology(&mut self, now: Duration) {
+        let has_caught_up = self.serving && !self.chain.informants.is_empty();
+        if has_caught_up || now < self.chain.next_ask {
+            return;
+        }
+        self.chain.next_ask = now + ASK_INTERVAL;
+
+        let members = self.chain.members_to_ask(self.task.this.id);
+        self.chain.decisions.ask(members);
+
+        // The seeds are asked too, because all members that this node knows may have been replaced.
+        for address in self.task.seeds.iter().filter(|address| **address != self.task.this.peer_addr) {
+            let message = Message::Decision(Box::new(Request::Ask));
+            self.task.call(bootstrap::Request { address: address.clone(), node: None, message });
+        }
+    }
+}
