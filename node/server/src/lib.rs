@@ -1,7 +1,20 @@
-//! A node without its HTTP server. One worker thread per core drives the state machines. One control thread does the
-//! background work.
+//! A Rondo node without its HTTP server.
 //!
-//! The modules form layers. Each imports only `time`, `error`, `problem` and those listed before it, which `tests/tests/tidy` checks.
+//! Rondo's protocols are state machines that do no I/O, in the crates `coordinator`, `antientropy` and `gossip`. This
+//! crate runs them: it passes them messages and the time, and carries out their actions on the store and the network.
+//! Code that runs a state machine is called its *driver*. One worker thread per core drives the requests of clients and
+//! of other nodes. One *control thread* does the background work, such as gossip and repair.
+//!
+//! # Where to start reading
+//!
+//! - [`Server`] (`lifecycle/start.rs`) is the node as the binary sees it: it starts, joins its cluster and stops.
+//! - [`Service`] (`service.rs`) is what the HTTP server calls for each request.
+//! - `request/drive.rs` coordinates a read or a write.
+//!
+//! # Layers
+//!
+//! Each module imports only `time`, `error`, `problem` and the modules listed before it. `tests/tests/tidy` checks
+//! this.
 //!
 //! 1. `base`: panics, background tasks, the event history, and limits on memory and traffic.
 //! 2. `catalogue`: the bucket properties and access tokens that are in force.
@@ -14,33 +27,38 @@
 //! 9. `lifecycle`: the assembly of a node, its start, and joining a cluster.
 //!
 //! # Code map
+//!
 //! Paths are relative to `src/`.
 //!
 //! - Reads and writes: `request/drive.rs` coordinates, and `request/replica.rs` serves other coordinators. Both use
-//!   `request/local_store.rs`, which passes to `request/disk.rs` whatever would wait for the disk.
-//! - Linearizable requests: `request/register.rs` and `request/transaction.rs`. Every such request passes the loop in
-//!   `request/transaction/resolving.rs`. `background/intents.rs` resolves the intents that no request finds.
-//! - Listings: `request/list.rs` and `request/pages.rs`. They share `base/budget.rs` with batches and transactions.
-//! - Watches: `request/watch.rs` polls each member's log (`request/watch/log.rs`), and `request/watch/keys.rs` removes
-//!   duplicates. `request/watch/kept/reading.rs` reads the change feed, and `catalogue/gaps.rs` decides on its gaps.
-//! - Repair: `background/anti_entropy.rs`, and `background/maintenance.rs` for free space, damage and Merkle trees.
+//!   `request/local_store.rs`, which passes any operation that would wait for the disk to `request/disk.rs`.
+//! - Linearizable requests: `request/register.rs` and `request/transaction.rs`. Each of them runs inside the loop in
+//!   `request/transaction/resolving.rs`, which resolves the intents of transactions that are in its way.
+//!   `background/intents.rs` resolves the intents that no request comes across.
+//! - Listings: `request/list.rs` and `request/pages.rs`. Like batches and transactions, they limit their memory with
+//!   `base/budget.rs`.
+//! - Watches: `request/watch.rs` polls each member's log of recent writes (`request/watch/log.rs`), and
+//!   `request/watch/keys.rs` removes duplicates. `request/watch/kept/reading.rs` reads the change feed, and
+//!   `catalogue/gaps.rs` decides where the feed has gaps.
+//! - Repair: `background/anti_entropy.rs` compares and repairs replicas. `background/maintenance.rs` looks after free
+//!   space, damage and Merkle trees.
 //! - Membership: `membership/member.rs` drives gossip. A change is requested in `membership/changes.rs`, decided in
-//!   `membership/topology.rs`, installed by `membership/install.rs`, and its data is moved by
-//!   `background/transfers.rs`. `observe/forecast.rs` estimates beforehand whether that data fits.
+//!   `membership/topology.rs` and installed by `membership/install.rs`. `background/transfers.rs` then moves the data,
+//!   and `observe/forecast.rs` estimates beforehand whether that data fits.
 //! - Buckets: `service/bucket_change.rs` builds the edits, `membership/catalogue.rs` stores the decisions, and
-//!   `catalogue/buckets.rs` puts them into force. Below cluster version 7, `membership/registry.rs` gossips them
-//!   instead. `service/conversion.rs` gives a bucket with data another kind.
+//!   `catalogue/buckets.rs` puts them into force. Below cluster version 7, `membership/registry.rs` gossips the edits
+//!   instead. `service/conversion.rs` converts a bucket that already has data to another kind.
 //! - Backups: in `background/backup/`, `survey.rs` lets replicas catch up, `source.rs` serves the rows, `snapshot.rs`
 //!   covers transactions, and `job.rs` runs a node's own backup.
-//! - Node health: `membership/health.rs` drives the monitor, and publishes its verdict.
-//! - Status: `observe/overview.rs` collects each member's report, and `observe/health.rs` gives the verdict.
-//!   `problem.rs` lists what can be wrong, and `problem/sentence.rs` and `problem/remedy.rs` have the text.
-//!   `background/usage.rs` counts bucket contents on demand.
-//! - Stopping: `service/stopping.rs` lets members take turns, `observe/health/stopping.rs` decides whether one can be
-//!   spared, and `background/handover.rs` copies what only it may have.
-//! - Startup: `lifecycle/start.rs` opens the data directory, `lifecycle/join.rs` finds the cluster,
-//!   `lifecycle/disk_records.rs` detects a stale disk, and `lifecycle/rebuild.rs` delays readiness until the data is
-//!   there.
+//! - Node health: `membership/health.rs` drives the monitor that detects slow and sick nodes, and publishes its
+//!   verdict.
+//! - Status: `observe/overview.rs` collects each member's report, and `observe/health.rs` derives the cluster's health
+//!   from them. `problem.rs` lists what can be wrong, and `problem/sentence.rs` and `problem/remedy.rs` have the text
+//!   for operators. `background/usage.rs` counts bucket contents on demand.
+//! - Stopping: `service/stopping.rs` lets members take turns to stop, `observe/health/stopping.rs` decides whether the
+//!   cluster can spare a member, and `background/handover.rs` copies the writes that only this member may have.
+//! - Startup: `lifecycle/start.rs` opens the store, `lifecycle/join.rs` finds the cluster, `lifecycle/disk_records.rs`
+//!   detects a stale disk, and `lifecycle/rebuild.rs` delays readiness until the node has its data.
 
 mod background;
 mod base;
