@@ -38,7 +38,7 @@
 //! - Listings: `request/list.rs` and `request/pages.rs`. Like batches and transactions, they limit their memory with
 //!   `base/budget.rs`.
 //! - Watches: `request/watch.rs` polls each member's log of recent writes (`request/watch/log.rs`), and
-//!   `request/watch/keys.rs` removes duplicates. `request/watch/kept/reading.rs` reads the change feed, and
+//!   `request/watch/keys.rs` removes duplicates. `request/watch/feed/reading.rs` reads the change feed, and
 //!   `catalogue/gaps.rs` decides where the feed has gaps.
 //! - Repair: `background/anti_entropy.rs` compares and repairs replicas. `background/maintenance.rs` looks after free
 //!   space, damage and Merkle trees.
