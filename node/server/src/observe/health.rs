@@ -1,8 +1,13 @@
-//! The verdict on a cluster: its health, its problems, and what to do about each.
+//! Builds the status of the cluster: its health, its problems, and what to do about each. `rondo status`, the console
+//! and the metrics all show the result.
 //!
-//! Each member checks itself (`overview/checks.rs`). [`Observer::cluster`] combines these findings with what this node sees of
-//! the members and buckets into one list of [`Problem`]s. The health follows from that list, which then becomes text
-//! (`health/advice.rs`). The status, the console and the metrics all show the result.
+//! Each member checks itself (`overview/checks.rs`), and its results are its [`Findings`]. The node that is asked for
+//! the status collects them, and passes them to [`Observer::cluster`], which works in three steps:
+//!
+//! 1. It combines the findings with what this node sees of the members and buckets into one list of [`Problem`]s. Most
+//!    submodules contribute one kind of problem.
+//! 2. It derives the health from the replicas that each partition has left, and from that list.
+//! 3. It turns the problems into text (`health/advice.rs`).
 
 mod absence;
 mod advice;
@@ -10,6 +15,7 @@ mod behind;
 mod conversions;
 mod findings;
 mod losses;
+mod member_list;
 mod members_check;
 mod quorum_check;
 mod regions;
@@ -20,12 +26,11 @@ mod upgrade;
 mod way_out;
 mod zone_check;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rondo_api::{Cluster, Disk, Member, Partitions};
-use rondo_gossip::NodeInfo;
-use rondo_ring::regions::zone_within;
+use rondo_antientropy::Backlog;
+use rondo_api::{Cluster, Member, Partitions, Region};
 use rondo_ring::topology::Role;
 use rondo_ring::{Liveness, NodeId, TopologyMember, View};
 
@@ -38,8 +43,8 @@ use crate::membership::Membership;
 use crate::problem::{Absence, Audience, Problem, WayOut};
 use crate::request::drive::Driver;
 
-use quorum_check::{Group, Presence};
-use regions::Links;
+use quorum_check::{QuorumAssessment, QuorumGroup, UsableMembers};
+use regions::RegionLinks;
 
 pub use absence::absent;
 pub use findings::Findings;
@@ -53,8 +58,8 @@ enum Health {
     Healthy,
     /// A partition lacks a replica, or there is a problem that [degrades](Problem::degrades) the cluster.
     Degraded,
-    /// A partition is below its quorum. Replicas that wait for a refill cannot be read, and those that store
-    /// nothing cannot be written.
+    /// A partition is below its quorum. A replica that waits for a refill does not count for reads, and a replica that
+    /// can store nothing does not count for writes.
     Unavailable,
 }
 
@@ -68,7 +73,7 @@ impl Health {
     }
 }
 
-/// The parts of this node from which it judges the cluster.
+/// Evaluates the cluster from this node's point of view. It borrows the components of the node that it needs.
 pub struct Observer<'a> {
     pub(crate) node: NodeId,
     pub(crate) membership: &'a Membership,
@@ -77,6 +82,7 @@ pub struct Observer<'a> {
     pub(crate) driver: &'a Driver,
     /// Knows which buckets have data.
     pub(crate) regions: &'a RegionWatch,
+    /// Knows which members delay reaping.
     pub(crate) reaping: &'a StabilityDriver,
     /// Knows the sizes of buckets.
     pub(crate) usage: &'a Arc<UsageCounter>,
@@ -85,42 +91,32 @@ pub struct Observer<'a> {
     pub(crate) insecure: &'a [&'static str],
 }
 
+/// The state of the members, partitions and regions, from which the problems are derived.
+struct Observations {
+    links: RegionLinks,
+    partitions: Partitions,
+    quorums: QuorumAssessment,
+    /// The writes that each member lacks, for the members that are behind.
+    backlogs: BTreeMap<NodeId, Backlog>,
+    members: Vec<Member>,
+    regions: Vec<Region>,
+}
+
 impl Observer<'_> {
-    /// The cluster as this node sees it, with the results of all checks. It names only what the audience may know.
-    /// `None` until this node serves requests.
+    /// The cluster as this node sees it, with the results of all checks. It names only the buckets, keys and access
+    /// tokens that the audience may know. `None` until this node serves requests.
     pub fn cluster(&self, findings: BTreeMap<NodeId, Findings>, audience: &dyn Audience) -> Option<Cluster> {
         let view = self.membership.now().view.clone()?;
-        let is_failing = |node| self.is_failing(node);
-        let groups = Group::all(self, &view);
-        let links = Links::of(&view, &findings);
-        let partitions = partitions(&view, &groups, &links, &findings, is_failing);
-        let outcome = Presence::new(&view, Some(&findings), &links, is_failing).evaluate(&groups);
-        let backlogs = behind::backlogs(&view, &findings);
-        let mut members = with_checks(self.members(&view), &findings);
-        behind::mark(&mut members, &backlogs);
-        let regions = regions::shown(&view, &findings);
+        let topology = view.topology();
 
-        // The order is that of the advice: what makes requests fail comes early.
-        let mut problems = Vec::from_iter(regions.iter().filter_map(regions::problem));
-        problems.extend(members_check::all_disks_slow(&members));
-        let way_out = WayOut::of(&view, &Writes::of(self, &view), &findings);
-        problems.extend(absence::of_members(&view, way_out, is_failing));
-        problems.extend(links.problems());
-        problems.extend(outcome.problems.iter().cloned());
-        problems.extend(losses::problems(self.buckets, &view));
-        problems.extend(conversions::problems(self.buckets));
-        problems.extend(findings.values().flat_map(|found| found.problems.iter().cloned()));
-        problems.extend(backlogs.values().map(|backlog| behind::problem(&view, backlog)));
-        if outcome.is_unavailable() {
-            problems.extend(members_check::awaiting_refill(&view, &findings));
-        }
-        problems.extend(self.lasting_problems(&view));
-        problems.extend(members_check::reaping_delays(&self.reaping.status(), &view));
-        problems.extend(members_check::mixed_releases(&members));
+        let observed = self.observe(&view, &findings);
+        let mut problems = self.problems(&view, &findings, &observed);
 
-        let health = if outcome.is_unavailable() { Health::Unavailable } else { health(partitions, &problems) };
+        let is_unavailable = observed.quorums.is_unavailable();
+        let health = if is_unavailable { Health::Unavailable } else { health(observed.partitions, &problems) };
         reconcile(&mut problems, health);
 
+        // The fields that describe the problems in words start empty, and are filled in below.
         let mut cluster = Cluster {
             cluster_id: format!("{:032x}", self.membership.now().bootstrap_record.as_ref()?.cluster),
             health: health.name().into(),
@@ -128,29 +124,77 @@ impl Observer<'_> {
             verdict: String::new(),
             verdict_sentences: Vec::new(),
             advice: Vec::new(),
-            epoch: view.topology().epoch().0,
-            voters: voters(&view),
-            recoveries: view.topology().epoch().recovery(),
+            epoch: topology.epoch().0,
+            voters: member_list::voters(&view),
+            recoveries: topology.epoch().recovery(),
             n: self.buckets.get(Buckets::OTHERS).n.get(),
             insecure: self.insecure.iter().map(ToString::to_string).collect(),
-            moving: view.topology().next().is_some() || view.topology().is_resizing(),
+            moving: topology.next().is_some() || topology.is_resizing(),
             reaping_delays: Vec::new(),
             workers: self.workers.status(),
             upgrade: Some(self.upgrade(&view)),
-            partitions,
-            regions,
-            members,
+            partitions: observed.partitions,
+            regions: observed.regions,
+            members: observed.members,
         };
+
+        // The advice for a full disk names the largest buckets.
         if problems.iter().any(advice::is_about_space) {
             self.usage.find_largest_if_due();
         }
         advice::describe(&mut cluster, &problems, &self.usage.largest(), audience);
 
-        let down = absence::names_of_down(&view).len();
-        let nodes = view.topology().members().iter().filter(|member| member.role != Role::Lost).count();
-        cluster.verdict_sentences = advice::verdict(&cluster, down, nodes, outcome.do_defaults_fail);
+        let down_count = absence::names_of_down(&view).len();
+        let member_count = topology.members().iter().filter(|member| member.role != Role::Lost).count();
+        let do_defaults_fail = observed.quorums.do_defaults_fail;
+        cluster.verdict_sentences = advice::verdict(&cluster, down_count, member_count, do_defaults_fail);
         cluster.verdict = cluster.verdict_sentences.join(" ");
+
         Some(cluster)
+    }
+
+    fn observe(&self, view: &View, findings: &BTreeMap<NodeId, Findings>) -> Observations {
+        let is_failing = |node| self.is_failing(node);
+        let groups = QuorumGroup::all(self, view);
+        let links = RegionLinks::of(view, findings);
+
+        let partitions = count_partitions(view, &groups, &links, findings, is_failing);
+        let quorums = UsableMembers::new(view, findings, &links, is_failing).evaluate(&groups);
+
+        let backlogs = behind::backlogs(view, findings);
+        let mut members = self.members(view);
+        member_list::add_failing_checks(&mut members, findings);
+        behind::add_backlogs(&mut members, &backlogs);
+
+        let regions = regions::statuses(view, findings);
+        Observations { links, partitions, quorums, backlogs, members, regions }
+    }
+
+    /// Lists all problems. The advice is shown in this order, so the problems that make requests fail come early.
+    fn problems(&self, view: &View, findings: &BTreeMap<NodeId, Findings>, observed: &Observations) -> Vec<Problem> {
+        // Regions and members that are missing.
+        let mut problems = Vec::from_iter(observed.regions.iter().filter_map(regions::problem));
+        problems.extend(members_check::all_disks_slow(&observed.members));
+        let way_out = WayOut::of(view, &Writes::of(self, view), findings);
+        problems.extend(absence::member_problems(view, way_out, |node| self.is_failing(node)));
+        problems.extend(observed.links.problems());
+
+        // Buckets whose requests fail.
+        problems.extend(observed.quorums.problems.iter().cloned());
+        problems.extend(losses::problems(self.buckets, view));
+        problems.extend(conversions::problems(self.buckets));
+
+        // What the members report.
+        problems.extend(findings.values().flat_map(|found| found.problems.iter().cloned()));
+        problems.extend(observed.backlogs.values().map(|backlog| behind::problem(view, backlog)));
+        if observed.quorums.is_unavailable() {
+            problems.extend(members_check::awaiting_refill(view, findings));
+        }
+
+        problems.extend(self.lasting_problems(view));
+        problems.extend(members_check::reaping_delays(&self.reaping.status(), view));
+        problems.extend(members_check::mixed_releases(&observed.members));
+        problems
     }
 
     /// The problems of the cluster's size and layout, which only an operator can resolve.
@@ -158,19 +202,21 @@ impl Observer<'_> {
         let topology = view.topology();
         let buckets = self.buckets.all();
         let buckets = buckets.iter().map(|(name, bucket)| (name.as_str(), &**bucket));
+        let default_n = self.buckets.get(Buckets::OTHERS).n;
 
-        let mut problems = absence::of_room(topology, self.buckets.get(Buckets::OTHERS).n, buckets);
+        let mut problems = absence::replication_problems(topology, default_n, buckets);
         problems.extend(spread_check::problems(self, view));
         problems.extend(zone_check::problems(topology, &self.buckets.in_force(), &self.membership.now().members));
-        problems.extend(self.usage.quotas().fullest().iter().filter_map(size_check::of_quota));
+        problems.extend(self.usage.quotas().fullest().iter().filter_map(size_check::quota_problem));
         problems
     }
 
     /// The members, as this node sees them.
     pub fn members(&self, view: &View) -> Vec<Member> {
-        members(&self.membership.now().members, view, |node| self.is_failing(node))
+        member_list::members(&self.membership.now().members, view, |node| self.is_failing(node))
     }
 
+    /// Whether another member fails to respond to this node's requests, whatever gossip says about it.
     pub(crate) fn is_failing(&self, node: NodeId) -> bool {
         node != self.node && self.driver.replicas.is_silent(node)
     }
@@ -181,118 +227,60 @@ pub fn is_serving(view: &View, node: NodeId) -> bool {
     view.liveness(node) != Liveness::Down && present(view, node).is_some()
 }
 
-fn voters(view: &View) -> Vec<String> {
-    let members = view.topology().members().iter().filter(|member| view.topology().voters().contains(&member.id));
-    let mut names: Vec<_> = members.map(|member| member.name.clone()).collect();
-    names.sort_unstable();
-    names
-}
-
-/// The member with this id, unless it was declared lost.
+/// The member with this ID, unless it was declared lost.
 fn present(view: &View, node: NodeId) -> Option<&TopologyMember> {
     view.topology().member(node).filter(|member| member.role != Role::Lost)
 }
 
-/// Counts the partitions by their replicas. A replica is unavailable if it is down or was declared lost, if it fails this
-/// node's requests at the moment, or if it can store nothing. In a cluster with fewer members than N, requests need a
-/// majority of the replicas that there are.
-fn partitions(
+/// Counts the partitions that have all their replicas, only a quorum, or less than a quorum.
+///
+/// A replica is unavailable if it is down or was declared lost, if it fails this node's requests at the moment, or if
+/// it can store nothing. In a cluster with fewer members than N, requests need a majority of the replicas that exist.
+fn count_partitions(
     view: &View,
-    groups: &[Group],
-    links: &Links,
+    groups: &[QuorumGroup],
+    links: &RegionLinks,
     findings: &BTreeMap<NodeId, Findings>,
     is_failing: impl Fn(NodeId) -> bool,
 ) -> Partitions {
-    // Only problems and backlogs count here. One late answer, or a refill that requests can do without, changes no health.
-    let only_problems = |found: &Findings| Findings {
-        problems: found.problems.clone(),
-        backlogs: found.backlogs.clone(),
-        ..Findings::default()
-    };
-    let findings = findings.iter().map(|(node, found)| (*node, only_problems(found))).collect();
-    Presence::new(view, Some(&findings), links, is_failing).partitions(groups)
+    // Only problems and backlogs count here. One late response, or a refill that requests can do without, must not
+    // change the health.
+    let mut relevant_findings = BTreeMap::new();
+    for (node, found) in findings {
+        let problems = found.problems.clone();
+        let backlogs = found.backlogs.clone();
+        relevant_findings.insert(*node, Findings { problems, backlogs, ..Findings::default() });
+    }
+
+    UsableMembers::new(view, &relevant_findings, links, is_failing).partitions(groups)
 }
 
 /// The health of the partitions, or worse if a problem degrades the cluster.
 fn health(partitions: Partitions, problems: &[Problem]) -> Health {
-    match partitions {
-        Partitions { below_quorum: 1.., .. } => Health::Unavailable,
-        Partitions { quorum: 1.., .. } => Health::Degraded,
-        _ if problems.iter().any(Problem::degrades) => Health::Degraded,
-        _ => Health::Healthy,
+    if partitions.below_quorum > 0 {
+        Health::Unavailable
+    } else if partitions.quorum > 0 || problems.iter().any(Problem::degrades) {
+        Health::Degraded
+    } else {
+        Health::Healthy
     }
 }
 
-/// Makes the list agree with the health.
+/// Makes the list of problems agree with the health.
 fn reconcile(problems: &mut Vec<Problem>, health: Health) {
     if health == Health::Healthy {
-        // No partition misses these members. Only one that is down needs an operator.
+        // In a healthy cluster, no partition depends on an absent member. Such a member then needs an operator only if
+        // it is down.
         problems.retain(|problem| !matches!(problem, Problem::Absent { why: Absence::Removed | Absence::Failing, .. }));
     } else if !problems.iter().any(Problem::is_reason) {
+        // A cluster that is not healthy always gives a reason.
         problems.push(Problem::UnderReplicated);
     }
 }
 
-/// The members, without those that were declared lost and nodes that have not joined yet. The topology has their zones
-/// and weights. What a node has in its settings applies only when it joins.
-fn members(infos: &[NodeInfo], view: &View, is_failing: impl Fn(NodeId) -> bool) -> Vec<Member> {
-    let owned = |id| view.topology().goal().owned_partitions(id);
-    let replicas: usize = view.topology().members().iter().map(|member| owned(member.id)).sum();
-    let shown = infos.iter().filter_map(|info| Some((info, present(view, info.id)?))).map(|(info, member)| Member {
-        owned_partitions: owned(info.id),
-        share: share(owned(info.id), replicas),
-        id: info.id.to_string(),
-        name: info.name.clone(),
-        region: member.region().map(String::from),
-        zone: zone_within(&member.zone).into(),
-        weight: member.weight,
-        state: state(view, member, is_failing(info.id)).into(),
-        client_addr: info.client_addr.clone(),
-        peer_addr: info.peer_addr.clone(),
-        version: info.version.clone(),
-        disk: Disk { used_bytes: info.disk_used_bytes, available_bytes: info.disk_available_bytes },
-        failing_checks: Vec::new(),
-        behind: None,
-    });
-    shown.collect()
-}
-
-/// Adds the checks that fail on each member.
-fn with_checks(mut members: Vec<Member>, findings: &BTreeMap<NodeId, Findings>) -> Vec<Member> {
-    let by_id = BTreeMap::from_iter(findings.iter().map(|(node, found)| (node.to_string(), &found.problems)));
-    for member in &mut members {
-        let checks =
-            by_id.get(&member.id).copied().into_iter().flatten().map(|problem| problem.check_name().to_owned());
-        member.failing_checks = BTreeSet::from_iter(checks).into_iter().collect();
-    }
-    members
-}
-
-/// The state of a member. One that is down cannot join or leave at the moment, so `down` comes first.
-fn state(view: &View, member: &TopologyMember, is_failing: bool) -> &'static str {
-    match view.liveness(member.id) {
-        Liveness::Down => "down",
-        _ if member.role == Role::Leaving => "leaving",
-        _ if is_joining(view, member.id) => "joining",
-        Liveness::Up if !is_failing => "up",
-        Liveness::Up | Liveness::Suspect => "suspect",
-    }
-}
-
-/// Whether the member has no partition yet, and gets some.
-fn is_joining(view: &View, node: NodeId) -> bool {
-    let topology = view.topology();
-    let gets_some = topology.next().is_some_and(|next| next.owned_partitions(node) > 0);
-    gets_some && topology.current().owned_partitions(node) == 0
-}
-
-/// The part of all partition replicas, rounded to six digits.
-fn share(owned: usize, replicas: usize) -> f64 {
-    (owned as f64 / replicas.max(1) as f64 * 1e6).round() / 1e6
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
+    use super::member_list::{members, share, state, voters};
     use super::quorum_check::tests::defaults;
     pub(crate) use super::zone_check::tests::topology;
     use super::*;
@@ -300,6 +288,7 @@ pub(crate) mod tests {
     use std::sync::Arc;
 
     use rondo_coordinator::Bucket;
+    use rondo_gossip::NodeInfo;
     use rondo_ring::topology::{Change, Facts};
     use rondo_ring::{Layout, PartitionCount, ReplicationFactor};
 
@@ -321,11 +310,17 @@ pub(crate) mod tests {
 
     fn health_of(view: &View, buckets: &[Bucket]) -> Health {
         let buckets = buckets.iter().map(|bucket| ("b", bucket));
-        health(counted(view, |_| false), &absence::of_room(view.topology(), view.topology().n(), buckets))
+        health(counted(view, |_| false), &absence::replication_problems(view.topology(), view.topology().n(), buckets))
     }
 
     fn counted(view: &View, is_failing: impl Fn(NodeId) -> bool) -> Partitions {
-        partitions(view, &[defaults(view.topology().n().get())], &Links::default(), &BTreeMap::new(), is_failing)
+        count_partitions(
+            view,
+            &[defaults(view.topology().n().get())],
+            &RegionLinks::default(),
+            &BTreeMap::new(),
+            is_failing,
+        )
     }
 
     #[test]
@@ -378,7 +373,7 @@ pub(crate) mod tests {
         let with_full = |nodes: &[u128]| {
             let full = Findings { problems: problems.clone(), ..Findings::default() };
             let findings = nodes.iter().map(|node| (NodeId(*node), full.clone())).collect();
-            let counted = partitions(&view, &[defaults(3)], &Links::default(), &findings, |_| false);
+            let counted = count_partitions(&view, &[defaults(3)], &RegionLinks::default(), &findings, |_| false);
             (health(counted, &problems), counted.all_owners)
         };
         assert_eq!(with_full(&[2]), (Health::Degraded, 0));
@@ -402,7 +397,8 @@ pub(crate) mod tests {
     /// The table is wider than the default N if a bucket has more replicas.
     #[test]
     fn replicas_beyond_the_default_n_are_not_missed() {
-        let counted = partitions(&view(3, 7, &[]), &[defaults(3)], &Links::default(), &BTreeMap::new(), |_| false);
+        let counted =
+            count_partitions(&view(3, 7, &[]), &[defaults(3)], &RegionLinks::default(), &BTreeMap::new(), |_| false);
         assert_eq!(counted.all_owners, counted.total);
     }
 
@@ -425,7 +421,7 @@ pub(crate) mod tests {
         let growing = after(&three, Change::Join(joins));
         assert_eq!((state(&growing, new, true), state(&growing, NodeId(2), false)), ("joining", "up"));
         assert_eq!((state(&growing, NodeId(2), true), state(&growing, NodeId(3), false)), ("suspect", "down"));
-        assert_eq!(counted(&growing, |_| false).quorum, 16, "the new member is no owner yet");
+        assert_eq!(counted(&growing, |_| false).quorum, 16, "the new member is no replica yet");
         let shrinking = after(&growing, Change::Leave(NodeId(2)));
         assert_eq!(state(&shrinking, NodeId(2), false), "leaving");
         let without = after(&growing, Change::Leave(NodeId(3)));

@@ -1,4 +1,7 @@
-//! Finds the members that are missing, and the buckets for which the cluster is too small.
+//! Finds the replicas that the cluster lacks, for its status: members that do not serve requests, and buckets whose N
+//! is higher than the cluster can provide.
+//!
+//! Throughout this file, a member *is failing* if it does not respond to this node's requests, whatever gossip says.
 
 use std::collections::BTreeSet;
 
@@ -8,55 +11,71 @@ use rondo_ring::{Liveness, NodeId, ReplicationFactor, Topology, TopologyMember, 
 
 use crate::problem::{Absence, Problem, Room, WayOut};
 
-/// Says why a member does not serve. `None` if it does, as far as this node knows.
+/// Says why a member does not serve, such as "n2 is down". `None` if it serves, as far as this node knows.
 pub fn absent(view: &View, member: &TopologyMember, is_failing: bool) -> Option<String> {
-    Some(format!("{} {}", member.name, absence(view, member, is_failing)?))
+    let why = absence(view, member, is_failing)?;
+    Some(format!("{} {}", member.name, why))
 }
 
 fn absence(view: &View, member: &TopologyMember, is_failing: bool) -> Option<Absence> {
-    match view.liveness(member.id) {
-        _ if member.role == Role::Lost => Some(Absence::Removed),
-        Liveness::Down => Some(Absence::Down),
-        _ if is_failing => Some(Absence::Failing),
-        _ => None,
+    if member.role == Role::Lost {
+        Some(Absence::Removed)
+    } else if view.liveness(member.id) == Liveness::Down {
+        Some(Absence::Down)
+    } else if is_failing {
+        Some(Absence::Failing)
+    } else {
+        None
     }
 }
 
-/// Includes members that have died before they could tell their addresses, which the list of members lacks.
+/// The sorted names of the members that are down.
+///
+/// They come from the topology, because the status's list of members lacks any member that died before it could gossip
+/// its addresses.
 pub(super) fn names_of_down(view: &View) -> Vec<String> {
-    let down = view.topology().members().iter().filter(|member| absence(view, member, false) == Some(Absence::Down));
-    BTreeSet::from_iter(down.map(|member| member.name.clone())).into_iter().collect()
+    let members = view.topology().members().iter();
+    let down = members.filter(|member| member.role != Role::Lost && view.liveness(member.id) == Liveness::Down);
+
+    let names = BTreeSet::from_iter(down.map(|member| member.name.clone()));
+    Vec::from_iter(names)
 }
 
-/// The members that do not serve, by name.
-pub(super) fn of_members(view: &View, way_out: WayOut, is_failing: impl Fn(NodeId) -> bool) -> Vec<Problem> {
+/// A problem for each member that does not serve, sorted by name. `way_out` is what the operator should do if the
+/// members that are down never return.
+pub(super) fn member_problems(view: &View, way_out: WayOut, is_failing: impl Fn(NodeId) -> bool) -> Vec<Problem> {
     let down = names_of_down(view);
     let mut members = Vec::from_iter(view.topology().members());
     members.sort_by(|one, other| one.name.cmp(&other.name));
 
-    let problem = |member: &TopologyMember| {
-        let why = absence(view, member, is_failing(member.id))?;
-        Some(Problem::Absent { member: member.name.clone(), why, way_out, down: down.clone() })
-    };
-    members.into_iter().filter_map(problem).collect()
+    let mut problems = Vec::new();
+    for member in members {
+        if let Some(why) = absence(view, member, is_failing(member.id)) {
+            problems.push(Problem::Absent { member: member.name.clone(), why, way_out, down: down.clone() });
+        }
+    }
+    problems
 }
 
-/// Each N for which the cluster is too small.
-pub(super) fn of_room<'a>(
+/// A problem for the default N, and for each bucket's N, if the cluster is too small for it.
+pub(super) fn replication_problems<'a>(
     topology: &Topology,
     default_n: ReplicationFactor,
     buckets: impl Iterator<Item = (&'a str, &'a Bucket)>,
 ) -> Vec<Problem> {
-    let replicas = topology.replicas_max();
-    let room = if topology.places().is_empty() { Room::Members(replicas) } else { Room::Slots(replicas) };
+    let replicas_max = topology.replicas_max();
+    let has_regions = !topology.places().is_empty();
+    let room = if has_regions { Room::Slots(replicas_max) } else { Room::Members(replicas_max) };
 
     let mut problems = Vec::new();
-    if usize::from(default_n.get()) > replicas {
+    if usize::from(default_n.get()) > replicas_max {
         problems.push(Problem::DefaultNTooHigh { n: default_n.get(), room });
     }
+
     for (name, bucket) in buckets {
+        // The problem above already covers the buckets that follow the default N.
         let follows_default = !bucket.state.has_own_n && bucket.n == default_n;
-        if lacks_room(topology, bucket) && !follows_default {
+        if is_too_small_for(topology, bucket) && !follows_default {
             let is_linearizable = bucket.is_linearizable();
             problems.push(Problem::BucketNTooHigh { bucket: name.into(), n: bucket.n.get(), is_linearizable, room });
         }
@@ -64,12 +83,18 @@ pub(super) fn of_room<'a>(
     problems
 }
 
-/// Whether the cluster is too small for a bucket. The N of a linearizable one cannot be lowered after a region has gone, so a
-/// copy in each place is enough for it.
-fn lacks_room(topology: &Topology, bucket: &Bucket) -> bool {
-    let (n, places) = (usize::from(bucket.n.get()), topology.places());
-    let wanted = if bucket.is_linearizable() && !places.is_empty() { n.min(places.total()) } else { n };
-    wanted > topology.replicas_max()
+/// Whether the cluster is too small for a bucket.
+fn is_too_small_for(topology: &Topology, bucket: &Bucket) -> bool {
+    let slots = topology.places();
+    let mut replicas_needed = usize::from(bucket.n.get());
+
+    // The N of a linearizable bucket cannot be lowered after a region has gone, so one replica in each of the remaining
+    // replica slots is enough for it.
+    if bucket.is_linearizable() && !slots.is_empty() {
+        replicas_needed = replicas_needed.min(slots.total());
+    }
+
+    replicas_needed > topology.replicas_max()
 }
 
 #[cfg(test)]
@@ -83,7 +108,7 @@ mod tests {
 
     #[test]
     fn a_member_that_does_not_serve_is_named() {
-        let found = of_members(&view(3, 3, &[2]), WayOut::Remove, |node| node.0 > 1);
+        let found = member_problems(&view(3, 3, &[2]), WayOut::Remove, |node| node.0 > 1);
         assert_eq!(sentences(found), [format!("{} is down", NodeId(2)), format!("{} is not responding", NodeId(3))]);
     }
 
@@ -92,7 +117,11 @@ mod tests {
         let found = |members| {
             let buckets = [("a", bucket(3)), ("zz", bucket(5))];
             let buckets = buckets.iter().map(|(name, bucket)| (*name, bucket));
-            sentences(of_room(view(members, 3, &[]).topology(), ReplicationFactor::new(3).unwrap(), buckets))
+            sentences(replication_problems(
+                view(members, 3, &[]).topology(),
+                ReplicationFactor::new(3).unwrap(),
+                buckets,
+            ))
         };
         assert!(found(5).is_empty());
         assert_eq!(found(3), ["bucket zz has n=5, but the cluster has only 3 members"]);

@@ -1,4 +1,8 @@
-//! The last step of the status: the problems become text, and long lists are shortened.
+//! The last step in building the status of the cluster: the problems become text, and long lists are shortened.
+//!
+//! The status describes the problems in three ways. The *verdict* sums up the cluster in a sentence or two. The
+//! *reasons* say why it is not healthy. The *advice* lists each problem with its remedy. The text depends on the
+//! [`Audience`], because a client may not be allowed to know the names of some buckets, keys and access tokens.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +15,7 @@ use crate::problem::{Absence, Audience, HIDDEN_BUCKET, MoveBlocker, Problem, byt
 /// The most entries in `reasons` and in `reaping_delays`, and the most buckets that `advice` names for one check.
 const LISTED_MAX: usize = 10;
 
-/// Fills in the fields that list the problems. `largest` has the largest buckets, with their bytes.
+/// Fills in the fields that list the problems. `largest` has the names of the largest buckets, with their bytes.
 pub(super) fn describe(
     cluster: &mut Cluster,
     problems: &[Problem],
@@ -26,10 +30,16 @@ pub(super) fn describe(
 }
 
 fn reasons(problems: &[Problem], audience: &dyn Audience) -> Vec<String> {
-    let mut told = BTreeSet::new();
-    let sentences = problems.iter().filter(|problem| problem.is_reason()).map(|problem| problem.sentence(audience));
-    let mut reasons = Vec::from_iter(sentences.filter(|sentence| told.insert(sentence.clone())));
+    let mut reasons = Vec::new();
+    let mut seen = BTreeSet::new();
+    for problem in problems.iter().filter(|problem| problem.is_reason()) {
+        let sentence = problem.sentence(audience);
+        if seen.insert(sentence.clone()) {
+            reasons.push(sentence);
+        }
+    }
 
+    // The last entry of a long list counts the reasons that are left out.
     if reasons.len() > LISTED_MAX {
         let more = reasons.split_off(LISTED_MAX - 1).len();
         reasons.push(format!("{more} more reasons"));
@@ -47,18 +57,24 @@ fn reaping_delays(problems: &[Problem]) -> Vec<String> {
 
 fn advice(cluster: &Cluster, problems: &[Problem], largest: &[(String, u64)], audience: &dyn Audience) -> Vec<Advice> {
     let mut list = Vec::new();
-    let mut told = BTreeSet::new();
+    let mut seen = BTreeSet::new();
     let mut counts = BTreeMap::<Check, usize>::new();
-    let mut largest = largest_buckets(largest, audience);
+    let mut largest_buckets_text = largest_buckets(largest, audience);
 
-    for problem in problems.iter().filter(|problem| !is_symptom(cluster, problem, problems)) {
-        // Several members can report the same problem, and problems with hidden names read the same.
-        let mut advice = problem.advice(audience);
-        if !told.insert(advice.problem.clone()) {
+    for problem in problems {
+        if is_symptom(cluster, problem, problems) {
             continue;
         }
 
-        if let Some(check) = problem.check().filter(|_| can_be_many(problem)) {
+        // Several members can report the same problem, and problems with hidden names read the same.
+        let mut advice = problem.advice(audience);
+        if !seen.insert(advice.problem.clone()) {
+            continue;
+        }
+
+        if can_be_many(problem)
+            && let Some(check) = problem.check()
+        {
             let count = counts.entry(check).or_default();
             *count += 1;
             if *count > LISTED_MAX {
@@ -66,18 +82,24 @@ fn advice(cluster: &Cluster, problems: &[Problem], largest: &[(String, u64)], au
             }
         }
 
-        if is_about_space(problem) {
-            advice.remedy += &largest.take().unwrap_or_default();
+        // Only the first full disk names the largest buckets.
+        if is_about_space(problem)
+            && let Some(text) = largest_buckets_text.take()
+        {
+            advice.remedy += &text;
         }
         list.push(advice);
     }
 
-    let shortened = counts.into_iter().filter(|(_, count)| *count > LISTED_MAX);
-    list.extend(shortened.map(|(check, count)| left_out(check, count - LISTED_MAX)));
+    for (check, count) in counts {
+        if count > LISTED_MAX {
+            list.push(left_out(check, count - LISTED_MAX));
+        }
+    }
     list
 }
 
-/// Whether one cause can give every bucket or member this problem.
+/// Whether a single cause can give this problem to every bucket or every member.
 fn can_be_many(problem: &Problem) -> bool {
     matches!(
         problem,
@@ -93,6 +115,7 @@ fn can_be_many(problem: &Problem) -> bool {
     )
 }
 
+/// The entry that stands for `count` problems of a check that are not listed.
 fn left_out(check: Check, count: usize) -> Advice {
     let problem = format!("the check {} has found {}", check.name(), counted(count, "more problem", "more problems"));
     check.advice(problem, "Resolve those that are listed to see the rest")
@@ -101,32 +124,40 @@ fn left_out(check: Check, count: usize) -> Advice {
 /// Whether another problem names the cause of this one, and has the better remedy.
 fn is_symptom(cluster: &Cluster, problem: &Problem, all: &[Problem]) -> bool {
     let member_named = |name: &str| cluster.members.iter().find(|member| member.name == name);
+
     match problem {
-        // The member runs, so it must be neither started nor given up.
+        // The member is running behind a network fault, so the operator should neither start it nor give it up.
         Problem::Absent { member, .. } if all.iter().any(|other| cuts_off(other, member)) => true,
-        // A region that is down gets one advice for all its members.
+
+        // A region that is down gets one piece of advice for all its members.
         Problem::Absent { member, why: Absence::Down, .. } => {
-            let own = member_named(member).and_then(|member| member.region.as_ref());
-            cluster.regions.iter().any(|region| Some(&region.name) == own && region.up == 0)
+            let its_region = member_named(member).and_then(|member| member.region.as_ref());
+            cluster.regions.iter().any(|region| Some(&region.name) == its_region && region.up == 0)
         }
+
+        // The member itself reports why it fails requests.
         Problem::Absent { member, why: Absence::Failing, .. } => {
             let causes = [Check::SlowDisk, Check::HungDisk, Check::Stalls];
             member_named(member).is_some_and(|member| fails_any(member, &causes))
         }
-        // The member whose disk holds up the move says so.
+
+        // One member does not know why the move is stuck, but another reports that its own disk holds it up.
         Problem::MoveStuck { why: MoveBlocker::Unknown { .. }, .. } => {
             all.iter().any(|other| matches!(other, Problem::MoveStuck { why: MoveBlocker::NoSpace { .. }, .. }))
         }
-        // The member reports the state of its disk itself.
+
+        // The member itself reports the state of its disk.
         Problem::AwaitsRefill { .. } => true,
+
         _ => false,
     }
 }
 
-/// Whether a problem explains why a member is out of reach. An isolated member reaches no other one.
+/// Whether a problem is a network fault that explains why a member is out of reach.
 fn cuts_off(problem: &Problem, member: &str) -> bool {
     match problem {
         Problem::NarrowPath { peer } => peer == member,
+        // An isolated member reaches no other member.
         Problem::Isolated { .. } => true,
         _ => false,
     }
@@ -137,40 +168,53 @@ pub(super) fn is_about_space(problem: &Problem) -> bool {
     matches!(problem, Problem::DiskAlmostFull { .. } | Problem::DiskFull { .. })
 }
 
-/// The end of the remedy for the first full disk. `None` if the audience knows none of these buckets.
+/// Lists the largest buckets, as text to append to a remedy. `None` if the audience may know none of them.
 fn largest_buckets(largest: &[(String, u64)], audience: &dyn Audience) -> Option<String> {
     if !largest.iter().any(|(name, _)| audience.sees_bucket(name)) {
         return None;
     }
 
-    let named = largest.iter().map(|(name, bytes)| match audience.sees_bucket(name) {
-        true => format!("{name} ({})", bytes_in_words(*bytes)),
-        false => HIDDEN_BUCKET.into(),
-    });
-    Some(format!(". Largest buckets, counting all replicas: {}", Vec::from_iter(named).join(", ")))
+    let mut entries = Vec::new();
+    for (name, bytes) in largest {
+        if audience.sees_bucket(name) {
+            entries.push(format!("{name} ({})", bytes_in_words(*bytes)));
+        } else {
+            entries.push(HIDDEN_BUCKET.into());
+        }
+    }
+    Some(format!(". Largest buckets, counting all replicas: {}", entries.join(", ")))
 }
 
-/// The state of the cluster in a sentence or two. `down` of its `members` are down. `do_defaults_fail`: whether a
-/// bucket without properties would lack its quorum.
+/// The state of the cluster in a sentence or two. The cluster has `members` members, of which `down` are down.
+/// `do_defaults_fail` says whether a bucket without properties would lack its quorum.
 pub(super) fn verdict(cluster: &Cluster, down: usize, members: usize, do_defaults_fail: bool) -> Vec<String> {
-    let do_requests_fail = cluster.health == "unavailable" || cluster.advice.iter().any(Advice::is_critical);
-    let requests = match do_defaults_fail {
-        true => "All buckets work, but a new one with the default N, R and W would not.",
-        false => "Requests with the default N, R and W still succeed.",
-    };
-    match &*cluster.health {
-        _ if do_requests_fail => vec!["Requests for some keys fail.".into()],
-        "healthy" if cluster.advice.is_empty() => vec!["The cluster is healthy.".into()],
-        "healthy" => vec!["All keys are fully replicated, but something needs attention.".into()],
-        _ => vec![format!("{}.", degradation(cluster, down, members)), requests.into()],
+    if cluster.health == "unavailable" || cluster.advice.iter().any(Advice::is_critical) {
+        return vec!["Requests for some keys fail.".into()];
     }
+
+    if cluster.health == "healthy" {
+        if cluster.advice.is_empty() {
+            return vec!["The cluster is healthy.".into()];
+        }
+        return vec!["All keys are fully replicated, but something needs attention.".into()];
+    }
+
+    let effect_on_requests = if do_defaults_fail {
+        "All buckets work, but a new one with the default N, R and W would not."
+    } else {
+        "Requests with the default N, R and W still succeed."
+    };
+    vec![format!("{}.", degradation(cluster, down, members)), effect_on_requests.into()]
 }
 
 /// What is wrong with a degraded cluster. It can be degraded while every partition has its replicas: by a broken link
 /// between regions, or by a bucket with an N above the number of members.
 fn degradation(cluster: &Cluster, down: usize, members: usize) -> String {
-    let (nodes, verb) = (counted(members, "node", "nodes"), agreeing(down, "is", "are"));
-    match (down, cluster.partitions.all_owners < cluster.partitions.total) {
+    let nodes = counted(members, "node", "nodes");
+    let verb = agreeing(down, "is", "are");
+    let is_under_replicated = cluster.partitions.all_owners < cluster.partitions.total;
+
+    match (down, is_under_replicated) {
         (0, false) => "The cluster is degraded".into(),
         (0, true) => "Some keys are under-replicated".into(),
         (_, false) => format!("{down} of {nodes} {verb} down"),

@@ -1,4 +1,8 @@
-//! The members that answer, but lack writes. The status and the rule for stopping both ask here.
+//! Finds the members that are *behind*: they respond to requests, but lack writes.
+//!
+//! A [`Backlog`] describes the writes that one member lacks, as far as one node knows, for example from the hints that
+//! it keeps. This file adds up the backlogs that all members report. The status of the cluster and the rule for
+//! stopping a member both use the result.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +14,14 @@ use super::{Findings, is_serving};
 use crate::background::backup::name_of;
 use crate::problem::Problem;
 
-/// The backlog of each member that is behind, from what all members know.
+/// The total backlog of each member that is behind.
 pub(super) fn backlogs(view: &View, findings: &BTreeMap<NodeId, Findings>) -> BTreeMap<NodeId, Backlog> {
     let mut by_member = BTreeMap::<NodeId, Backlog>::new();
 
     for backlog in findings.values().flat_map(|found| &found.backlogs) {
-        // A member that is down lacks writes too, and that is no news.
+        // A member that is down lacks writes too, but it is already reported as down.
         if is_serving(view, backlog.node) {
-            by_member.entry(backlog.node).and_modify(|known| known.add(backlog)).or_insert(*backlog);
+            by_member.entry(backlog.node).and_modify(|total| total.add(backlog)).or_insert(*backlog);
         }
     }
 
@@ -31,19 +35,19 @@ pub(super) fn backlogs(view: &View, findings: &BTreeMap<NodeId, Findings>) -> BT
 }
 
 pub(super) fn problem(view: &View, backlog: &Backlog) -> Problem {
-    Problem::Behind { member: name_of(view, backlog.node), behind: shown(backlog) }
+    Problem::Behind { member: name_of(view, backlog.node), behind: to_api(backlog) }
 }
 
-/// Adds its backlog to each member that has one.
-pub(super) fn mark(members: &mut [Member], backlogs: &BTreeMap<NodeId, Backlog>) {
+/// Sets the field `behind` of each member that has a backlog.
+pub(super) fn add_backlogs(members: &mut [Member], backlogs: &BTreeMap<NodeId, Backlog>) {
     let by_id = BTreeMap::from_iter(backlogs.iter().map(|(node, backlog)| (node.to_string(), backlog)));
 
     for member in members {
-        member.behind = by_id.get(&member.id).map(|backlog| shown(backlog));
+        member.behind = by_id.get(&member.id).map(|backlog| to_api(backlog));
     }
 }
 
-fn shown(backlog: &Backlog) -> Behind {
+fn to_api(backlog: &Backlog) -> Behind {
     Behind {
         writes: backlog.writes(),
         hint_bytes: backlog.hint_bytes,

@@ -1,17 +1,30 @@
-//! Finds the buckets that a conversion has closed.
+//! Finds the buckets that refuse clients because they are being converted, for the status of the cluster.
+//!
+//! A conversion (`service/conversion.rs`) gives a bucket with data another kind. It copies the keys to a staging
+//! bucket, and then fills the bucket again from that copy.
 
 use rondo_storage::store::ConversionStep;
 
 use crate::catalogue::buckets::Buckets;
 use crate::problem::Problem;
 
+/// A problem for each bucket that a conversion has closed, with the conversion's progress.
 pub(super) fn problems(buckets: &Buckets) -> Vec<Problem> {
     let conversions = buckets.conversions().borrow().clone();
-    let closing = conversions.into_iter().filter(|(_, conversion)| conversion.closes_bucket());
-    Vec::from_iter(closing.map(|(bucket, conversion)| Problem::BucketConverting {
-        bucket,
-        copied: conversion.copied.keys,
-        written: (conversion.step == ConversionStep::Filling).then_some(conversion.filled.keys),
-        waits_for: conversion.obstacle,
-    }))
+
+    let mut problems = Vec::new();
+    for (bucket, conversion) in conversions {
+        if !conversion.closes_bucket() {
+            continue;
+        }
+
+        let is_filling = conversion.step == ConversionStep::Filling;
+        problems.push(Problem::BucketConverting {
+            bucket,
+            copied: conversion.copied.keys,
+            written: if is_filling { Some(conversion.filled.keys) } else { None },
+            waits_for: conversion.obstacle,
+        });
+    }
+    problems
 }

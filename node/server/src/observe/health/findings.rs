@@ -1,4 +1,9 @@
-//! What a member finds wrong with itself, and the two messages that carry it.
+//! [`Findings`] are the results of the checks that a member makes of itself (`overview/checks.rs`). The node that
+//! builds the status of the cluster collects them from all members.
+//!
+//! They travel in one of two messages. From cluster version 11 on, a [`ProblemReport`] carries each problem as a value.
+//! Below that version, [`WordedFindings`] carry only the text. Neither message has the fields `lags`, `reach` and
+//! `backlogs`, which the collecting node requests separately.
 
 use rondo_antientropy::Backlog;
 use rondo_api::reports::{Lags, ProblemReport, Reach, WordedFindings};
@@ -8,38 +13,47 @@ use crate::problem::{Everyone, Problem};
 /// What a member finds wrong with itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Findings {
-    /// Its problems.
+    /// The member's problems.
     pub problems: Vec<Problem>,
-    /// The partitions in which its reads do not count, sorted.
+    /// The partitions in which the member's reads do not count, because it waits for a refill. They are sorted.
     pub untrusted: Vec<u16>,
-    /// Set by the node that has asked, if the member has not answered.
+    /// Set by the collecting node if the member has not responded.
     pub is_silent: bool,
-    /// How far the other regions are behind it.
+    /// How many seconds each other region is behind the member.
     pub lags: Lags,
-    /// How it gets on without other regions.
+    /// The regions that the member cannot reach, and the exceptions to `untrusted`.
     pub reach: Option<Reach>,
-    /// The replicas that it knows to be behind. It may be one of them.
+    /// The replicas that the member knows to lack writes. It may be one of them itself.
     pub backlogs: Vec<Backlog>,
 }
 
 impl Findings {
-    /// Whether the member may lack writes of this partition that it has acknowledged.
+    /// Whether the member may lack writes that it has acknowledged in this partition.
     pub fn may_lack(&self, partition: u16) -> bool {
-        self.is_silent || self.untrusted.binary_search(&partition).is_ok()
+        self.is_silent || self.is_listed_as_untrusted(partition)
     }
 
     /// Whether the member's reads count in this partition, in a bucket with this N.
     pub fn is_trusted(&self, partition: u16, n: u8) -> bool {
-        let n_trusted = self.reach.as_ref().and_then(|reach| reach.partly_trusted.get(&partition));
-        self.untrusted.binary_search(&partition).is_err() || n_trusted.is_some_and(|most| n <= *most)
+        if !self.is_listed_as_untrusted(partition) {
+            return true;
+        }
+
+        // An untrusted partition can still be trusted for the buckets up to some N.
+        let Some(reach) = &self.reach else { return false };
+        reach.partly_trusted.get(&partition).is_some_and(|n_max| n <= *n_max)
     }
 
-    /// Whether the member can [store nothing](Problem::stores_nothing).
+    fn is_listed_as_untrusted(&self, partition: u16) -> bool {
+        self.untrusted.binary_search(&partition).is_ok()
+    }
+
+    /// Whether the member can [store nothing](Problem::stores_nothing), for example because its disk is full.
     pub fn stores_nothing(&self) -> bool {
         self.problems.iter().any(Problem::stores_nothing)
     }
 
-    /// The answer to a member at cluster version 11 or later.
+    /// The message for cluster version 11 and later.
     pub(crate) fn report(self) -> ProblemReport {
         ProblemReport { problems: self.problems.iter().map(Problem::reported).collect(), untrusted: self.untrusted }
     }
@@ -49,7 +63,7 @@ impl Findings {
         Self { problems, untrusted: report.untrusted, ..Self::default() }
     }
 
-    /// The answer to a member below cluster version 11.
+    /// The message for cluster versions below 11.
     pub(crate) fn worded(self) -> WordedFindings {
         let advice = self.problems.iter().map(|problem| problem.advice(&Everyone)).collect();
         WordedFindings { advice, untrusted: self.untrusted }

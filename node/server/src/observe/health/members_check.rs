@@ -1,4 +1,4 @@
-//! Finds the problems that show only when the members are compared.
+//! Checks for the status of the cluster that look at all members together. No member could make them of itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,25 +14,37 @@ pub(super) fn fails_any(member: &Member, checks: &[Check]) -> bool {
     checks.iter().any(|check| member.failing_checks.iter().any(|name| name == check.name()))
 }
 
-/// If every disk is slow, no replica can make up for another, and the cause is probably a common one.
+/// Reports that every member has a slow disk. No replica can then make up for another, and the cause is probably a
+/// common one.
 pub(super) fn all_disks_slow(members: &[Member]) -> Option<Problem> {
     let is_slow = |member| fails_any(member, &[Check::SlowDisk, Check::HungDisk]);
-    (members.len() > 1 && members.iter().all(is_slow)).then_some(Problem::AllDisksSlow)
+
+    if members.len() > 1 && members.iter().all(is_slow) { Some(Problem::AllDisksSlow) } else { None }
 }
 
+/// Reports that the members that are up run different releases.
 pub(super) fn mixed_releases(members: &[Member]) -> Option<Problem> {
     let running = members.iter().filter(|member| member.state == "up" && !member.version.is_empty());
-    let releases = Vec::from_iter(BTreeSet::from_iter(running.map(|member| member.version.clone())));
-    (releases.len() > 1).then_some(Problem::MixedReleases { releases })
+    let releases = BTreeSet::from_iter(running.map(|member| member.version.clone()));
+    if releases.len() <= 1 {
+        return None;
+    }
+
+    Some(Problem::MixedReleases { releases: Vec::from_iter(releases) })
 }
 
-/// What deleted and expired objects have to wait for, by member.
+/// A problem for each member that delays the reaping of deleted and expired objects.
 pub(super) fn reaping_delays(status: &ReapingStatus, view: &View) -> Vec<Problem> {
-    let delays = status.delays.iter().filter_map(|(node, delay)| Some((present(view, *node)?, *delay)));
-    delays.map(|(member, delay)| Problem::ReapingDelayed { member: member.name.clone(), delay }).collect()
+    let mut problems = Vec::new();
+    for (node, delay) in status.delays.iter() {
+        if let Some(member) = present(view, *node) {
+            problems.push(Problem::ReapingDelayed { member: member.name.clone(), delay: *delay });
+        }
+    }
+    problems
 }
 
-/// The members whose reads do not count in some partitions.
+/// A problem for each member whose reads do not count in some partitions until it has been refilled.
 pub(super) fn awaiting_refill(view: &View, findings: &BTreeMap<NodeId, Findings>) -> Vec<Problem> {
     let waiting = findings.iter().filter(|(_, found)| !found.untrusted.is_empty());
     let members = waiting.filter_map(|(node, _)| present(view, *node));

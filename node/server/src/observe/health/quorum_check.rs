@@ -1,4 +1,8 @@
-//! Judges every bucket by its own replicas, and by its own R and W. It counts with the coordinator's [`Quorum`].
+//! Finds the partitions in which reads or writes would fail now, for the status of the cluster.
+//!
+//! Every bucket is evaluated with its own replicas, R and W. Buckets that agree in these form a [`QuorumGroup`], and
+//! are evaluated once. [`UsableMembers`] knows which members can serve reads and writes. It counts them with the same
+//! [`Quorum`] type as the coordinator does for a real request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,190 +16,254 @@ use rondo_ring::{NodeId, PartitionId, View};
 use crate::catalogue::buckets::Buckets;
 use crate::catalogue::quorums::Quorums;
 use crate::observe::health::behind::backlogs;
-use crate::observe::health::regions::Links;
+use crate::observe::health::regions::RegionLinks;
 use crate::observe::health::{Findings, Observer, is_serving};
 use crate::problem::{BucketSet, Problem, Shortage};
 
-/// Buckets with the same replicas and quorums. They are judged once.
-pub(super) struct Group {
+/// Stands for the client's site where the site makes no difference.
+pub(super) const ANY_SITE: &str = "";
+
+/// Whether a bucket's R or W is `local-quorum`, so that a request's success depends on the client's site.
+pub(super) fn uses_local_quorum(quorums: Quorums) -> bool {
+    quorums.r == ConsistencyLevel::LocalQuorum || quorums.w == ConsistencyLevel::LocalQuorum
+}
+
+/// The buckets that have the same replicas and quorums.
+pub(super) struct QuorumGroup {
     pub(super) quorums: Quorums,
-    /// Whether these are the quorums of a bucket without properties.
+    /// Whether these are the default quorums, which a bucket without properties has.
     pub(super) has_defaults: bool,
-    /// False if no such bucket has properties or data, but others have. No client needs these quorums then.
+    /// Whether clients may need these quorums. It is false if no bucket in the group has properties or data, while some
+    /// other bucket has properties.
     pub(super) is_used: bool,
-    /// The buckets that have properties.
+    /// The buckets in the group that have properties.
     pub(super) names: Vec<String>,
 }
 
-impl Group {
-    /// All groups.
+impl QuorumGroup {
+    /// Sorts all buckets into groups.
     pub(super) fn all(observer: &Observer<'_>, view: &View) -> Vec<Self> {
-        // No client uses the copy of a conversion. The conversion itself reports what it waits for.
-        let mut groups = observer.buckets.by_quorums(view);
-        groups.values_mut().for_each(|names| names.retain(|name| !Conversion::is_staging_bucket(name)));
-        groups.retain(|_, names| !names.is_empty());
+        let buckets = observer.buckets;
 
-        let known = observer.regions.data();
-        let has_properties = |name: &String| observer.buckets.get(name).state.has_properties && name != Buckets::OTHERS;
-        let has_others = groups.values().flatten().any(has_properties);
-        let with_data =
-            BTreeSet::from_iter(known.buckets().into_iter().map(|name| observer.buckets.quorums(view, name)));
-        let group = |(quorums, mut names): (Quorums, Vec<String>)| {
+        // No client uses the staging bucket of a conversion, and the conversion itself reports what it waits for.
+        let mut names_by_quorums = buckets.by_quorums(view);
+        for names in names_by_quorums.values_mut() {
+            names.retain(|name| !Conversion::is_staging_bucket(name));
+        }
+        names_by_quorums.retain(|_, names| !names.is_empty());
+
+        // The name `Buckets::OTHERS` is no bucket. It stands for all buckets that the catalogue does not list.
+        let known_data = observer.regions.data();
+        let has_properties = |name: &String| buckets.get(name).state.has_properties && name != Buckets::OTHERS;
+        let any_bucket_has_properties = names_by_quorums.values().flatten().any(has_properties);
+
+        let buckets_with_data = known_data.buckets().into_iter();
+        let quorums_with_data = BTreeSet::from_iter(buckets_with_data.map(|name| buckets.quorums(view, name)));
+        let may_have_data = |quorums| quorums_with_data.contains(&quorums) || !known_data.covers(view, quorums);
+
+        let mut groups = Vec::new();
+        for (quorums, mut names) in names_by_quorums {
             let has_defaults = names.iter().any(|name| name == Buckets::OTHERS);
             names.retain(has_properties);
-            let is_empty = || !with_data.contains(&quorums) && known.covers(view, quorums);
-            let is_used = !names.is_empty() || !has_others || !is_empty();
-            Self { quorums, has_defaults, is_used, names }
-        };
-        groups.into_iter().map(group).collect()
+
+            let is_used = !names.is_empty() || !any_bucket_has_properties || may_have_data(quorums);
+            groups.push(Self { quorums, has_defaults, is_used, names });
+        }
+        groups
     }
 }
 
-/// The members that requests can use.
-pub(super) struct Presence<'a> {
-    view: &'a View,
-    /// The members that answer, each with its findings if those count.
-    serving: BTreeMap<NodeId, Option<&'a Findings>>,
-    /// Those of them that can store nothing.
-    unwritable: BTreeSet<NodeId>,
-    /// Those of them that lack writes. They still count for quorums, which have the writes from other replicas.
-    behind: BTreeSet<NodeId>,
-    links: &'a Links,
-}
-
-/// What the requests of the buckets meet.
+/// Which buckets have requests that fail.
 #[derive(Default)]
 pub(super) struct QuorumAssessment {
-    /// A problem for each group of buckets whose requests fail in some partition.
+    /// A problem for each group of buckets that is in use, and whose requests fail in some partition.
     pub(super) problems: Vec<Problem>,
-    /// Whether requests with the default N, R and W fail, or would if there were such a bucket.
+    /// Whether requests with the default N, R and W fail, or would fail if there were such a bucket.
     pub(super) do_defaults_fail: bool,
 }
 
 impl QuorumAssessment {
-    /// A bucket that asks for more than the defaults does not make the cluster unavailable, and unused defaults do not either.
+    /// The cluster is unavailable only if the defaults fail, and a bucket that is in use fails too. So neither a bucket
+    /// that asks for more than the defaults, nor defaults that no bucket uses, can make it unavailable.
     pub(super) fn is_unavailable(&self) -> bool {
         self.do_defaults_fail && !self.problems.is_empty()
     }
 }
 
-impl<'a> Presence<'a> {
-    /// The members that are not down, without the `absent` ones. A member counts for reads and writes as far as its
-    /// `findings` say.
+/// The members that requests can use.
+pub(super) struct UsableMembers<'a> {
+    view: &'a View,
+    /// The members that respond, each with its findings if there are any.
+    serving: BTreeMap<NodeId, Option<&'a Findings>>,
+    /// The serving members that can store nothing.
+    unwritable: BTreeSet<NodeId>,
+    /// The members that lack writes. They still count for a quorum, because it gets those writes from other replicas.
+    behind: BTreeSet<NodeId>,
+    links: &'a RegionLinks,
+}
+
+impl<'a> UsableMembers<'a> {
+    /// Finds the members that are up and respond. `is_failing` says whether a member fails this node's requests. A
+    /// member's findings decide whether it counts for reads and for writes.
     pub(super) fn new(
         view: &'a View,
-        findings: Option<&'a BTreeMap<NodeId, Findings>>,
-        links: &'a Links,
-        is_absent: impl Fn(NodeId) -> bool,
+        findings: &'a BTreeMap<NodeId, Findings>,
+        links: &'a RegionLinks,
+        is_failing: impl Fn(NodeId) -> bool,
     ) -> Self {
-        let found = |node| findings.and_then(|findings| findings.get(&node));
-        let is_silent = |node| is_absent(node) || found(node).is_some_and(|found| found.is_silent);
-        let serves =
-            |node: &NodeId| is_serving(view, *node) && (!is_silent(*node) || links.is_seen_by_others(view, *node));
-        let members = view.topology().members().iter().map(|member| member.id);
-        let serving = BTreeMap::from_iter(members.filter(serves).map(|node| (node, found(node))));
-        let unwritable =
-            serving.keys().copied().filter(|node| found(*node).is_some_and(Findings::stores_nothing)).collect();
-        let behind = findings.into_iter().flat_map(|findings| backlogs(view, findings).into_keys()).collect();
+        let mut serving = BTreeMap::new();
+        let mut unwritable = BTreeSet::new();
+
+        for node in view.topology().members().iter().map(|member| member.id) {
+            if !is_serving(view, node) {
+                continue;
+            }
+
+            // A member that is silent only because of a broken link still serves the clients of other regions.
+            let found = findings.get(&node);
+            let is_silent = is_failing(node) || found.is_some_and(|found| found.is_silent);
+            if is_silent && !links.is_reached_only_by_others(view, node) {
+                continue;
+            }
+
+            serving.insert(node, found);
+            if found.is_some_and(Findings::stores_nothing) {
+                unwritable.insert(node);
+            }
+        }
+
+        let behind = backlogs(view, findings).into_keys().collect();
         Self { view, serving, unwritable, behind, links }
     }
 
-    pub(super) fn evaluate(&self, groups: &[Group]) -> QuorumAssessment {
+    pub(super) fn evaluate(&self, groups: &[QuorumGroup]) -> QuorumAssessment {
         let mut assessment = QuorumAssessment::default();
+
         for group in groups {
-            let Some(problem) = self.shortfall(group) else { continue };
-            assessment.problems.extend(group.is_used.then_some(problem));
-            assessment.do_defaults_fail |= group.has_defaults;
+            let Some(problem) = self.worst_shortage(group) else { continue };
+            if group.is_used {
+                assessment.problems.push(problem);
+            }
+            if group.has_defaults {
+                assessment.do_defaults_fail = true;
+            }
         }
+
         assessment
     }
 
-    /// Counts a partition as whole if it has all replicas in every bucket, and as below its quorum if it makes the cluster
-    /// [unavailable](QuorumAssessment::is_unavailable).
-    pub(super) fn partitions(&self, groups: &[Group]) -> Partitions {
-        let groups = Vec::from_iter(groups.iter().map(|group| (group, self.sites(group.quorums))));
-        let is_whole = |partition| {
-            groups.iter().all(|(group, _)| {
-                // Another check reports a cluster that is too small for a single bucket.
-                self.has_all_replicas(group.quorums, partition)
-                    && (!group.has_defaults || self.has_n(group.quorums, partition))
-            })
-        };
-        self.count(is_whole, |partition| {
-            let failing =
-                || groups.iter().filter(|(group, sites)| self.fails_anywhere(group.quorums, sites, partition));
-            failing().any(|(group, _)| group.has_defaults) && failing().any(|(group, _)| group.is_used)
+    /// Counts the partitions that have all their replicas in every bucket, only a quorum, or less than a quorum. A
+    /// partition counts as below its quorum if it makes the cluster [unavailable](QuorumAssessment::is_unavailable).
+    pub(super) fn partitions(&self, groups: &[QuorumGroup]) -> Partitions {
+        let with_sites = Vec::from_iter(groups.iter().map(|group| (group, self.client_sites(group.quorums))));
+        let mut counts = Partitions { total: self.view.partitions().get().into(), ..Partitions::default() };
+
+        for partition in self.view.partitions().all() {
+            let mut do_defaults_fail = false;
+            let mut does_used_group_fail = false;
+            for (group, sites) in &with_sites {
+                if self.fails_in_any_site(group.quorums, sites, partition) {
+                    do_defaults_fail |= group.has_defaults;
+                    does_used_group_fail |= group.is_used;
+                }
+            }
+
+            if do_defaults_fail && does_used_group_fail {
+                counts.below_quorum += 1;
+            } else if groups.iter().all(|group| self.is_fully_replicated(group, partition)) {
+                counts.all_owners += 1;
+            } else {
+                counts.quorum += 1;
+            }
+        }
+
+        counts
+    }
+
+    fn is_fully_replicated(&self, group: &QuorumGroup, partition: PartitionId) -> bool {
+        if !self.are_all_replicas_healthy(group.quorums, partition) {
+            return false;
+        }
+
+        // Only the default N has to be reached. Another check reports a cluster that is too small for a single bucket.
+        !group.has_defaults || self.has_n_replicas(group.quorums, partition)
+    }
+
+    /// Whether the replicas of a partition serve, reach each other, can store writes, and are not behind.
+    fn are_all_replicas_healthy(&self, quorums: Quorums, partition: PartitionId) -> bool {
+        let replicas = quorums.placement(self.view, partition).read_set();
+
+        replicas.iter().all(|replica| {
+            let site = self.view.region(*replica).unwrap_or(ANY_SITE);
+            let reaches_all = replicas.iter().all(|other| self.is_reachable_from(site, *other));
+            reaches_all && !self.unwritable.contains(replica) && !self.behind.contains(replica)
         })
     }
 
-    fn count(&self, is_whole: impl Fn(PartitionId) -> bool, fails: impl Fn(PartitionId) -> bool) -> Partitions {
-        let mut counted = Partitions { total: self.view.partitions().get().into(), ..Partitions::default() };
-        for partition in self.view.partitions().all() {
-            match (fails(partition), is_whole(partition)) {
-                (false, true) => counted.all_owners += 1,
-                (false, false) => counted.quorum += 1,
-                (true, _) => counted.below_quorum += 1,
-            }
-        }
-        counted
-    }
-
-    /// Whether the replicas are there, have the data, can store writes, and reach each other.
-    fn has_all_replicas(&self, quorums: Quorums, partition: PartitionId) -> bool {
-        let replicas = quorums.placement(self.view, partition).read_set();
-        let reaches_all =
-            |one: &NodeId| replicas.iter().all(|other| self.reaches(self.view.region(*one).unwrap_or(""), *other));
-        let is_well = |replica| !self.unwritable.contains(replica) && !self.behind.contains(replica);
-        replicas.iter().all(|replica| reaches_all(replica) && is_well(replica))
-    }
-
-    fn has_n(&self, quorums: Quorums, partition: PartitionId) -> bool {
+    /// Whether the layout assigns N replicas to a partition, which it cannot do in a cluster that is too small.
+    fn has_n_replicas(&self, quorums: Quorums, partition: PartitionId) -> bool {
         let placement = quorums.placement(self.view, partition);
-        placement.read_set().len() >= placement.n.in_phase(placement.phase).0.get().into()
+        let (read_n, _) = placement.n.in_phase(placement.phase);
+        placement.read_set().len() >= usize::from(read_n.get())
     }
 
-    fn reaches(&self, site: &str, replica: NodeId) -> bool {
-        self.serving.contains_key(&replica)
-            && !self.view.region(replica).is_some_and(|region| self.links.is_broken(site, region))
+    fn is_reachable_from(&self, site: &str, replica: NodeId) -> bool {
+        if !self.serving.contains_key(&replica) {
+            return false;
+        }
+
+        match self.view.region(replica) {
+            Some(region) => !self.links.is_broken(site, region),
+            None => true,
+        }
     }
 
-    /// The sites whose clients can fare differently. A site without a member that is there has no clients.
-    fn sites(&self, quorums: Quorums) -> BTreeSet<&'a str> {
-        let may_differ = [quorums.r, quorums.w].contains(&ConsistencyLevel::LocalQuorum) || !self.links.are_whole();
-        if may_differ { sites(self.view.topology(), |node| self.serving.contains_key(&node)) } else { [""].into() }
+    /// The sites from which requests have to be evaluated. A site without a serving member has no clients.
+    fn client_sites(&self, quorums: Quorums) -> BTreeSet<&'a str> {
+        let does_site_matter = uses_local_quorum(quorums) || self.links.is_any_broken();
+        if !does_site_matter {
+            return [ANY_SITE].into();
+        }
+
+        sites(self.view.topology(), |node| self.serving.contains_key(&node))
     }
 
-    fn fails_anywhere(&self, quorums: Quorums, sites: &BTreeSet<&str>, partition: PartitionId) -> bool {
-        let fails = |site, shortage| self.lacks(shortage, quorums, site, partition);
-        sites.iter().any(|site| fails(site, Shortage::Readers) || fails(site, Shortage::Disks))
+    /// Whether reads or writes of a partition fail from any of these sites.
+    fn fails_in_any_site(&self, quorums: Quorums, sites: &BTreeSet<&str>, partition: PartitionId) -> bool {
+        // A shortage of writers is always a shortage of disks too, so it needs no test of its own.
+        let has = |shortage, site| self.has_shortage(shortage, quorums, site, partition);
+        sites.iter().any(|site| has(Shortage::Readers, site) || has(Shortage::Disks, site))
     }
 
-    /// Whether the requests of a site have too few replicas of this kind in a partition.
-    fn lacks(&self, shortage: Shortage, quorums: Quorums, site: &str, partition: PartitionId) -> bool {
-        let is_there = |node| self.reaches(site, node);
-        let can_store = |node| is_there(node) && !self.unwritable.contains(&node);
-        !match shortage {
-            Shortage::Readers => self.can_read(quorums, site, partition),
-            Shortage::Writers => self.can_write(quorums, site, partition, is_there),
-            Shortage::Disks => self.can_write(quorums, site, partition, can_store),
+    /// Whether the requests from a site find too few replicas of this kind in a partition.
+    fn has_shortage(&self, shortage: Shortage, quorums: Quorums, site: &str, partition: PartitionId) -> bool {
+        let is_reachable = |node| self.is_reachable_from(site, node);
+        let can_store = |node| is_reachable(node) && !self.unwritable.contains(&node);
+
+        match shortage {
+            Shortage::Readers => !self.can_read(quorums, site, partition),
+            Shortage::Writers => !self.can_write(quorums, site, partition, is_reachable),
+            Shortage::Disks => !self.can_write(quorums, site, partition, can_store),
         }
     }
 
     fn can_read(&self, quorums: Quorums, site: &str, partition: PartitionId) -> bool {
-        // Fallbacks take the writes, but only a replica has the earlier ones.
+        // With a sloppy quorum, fallbacks stand in for replicas. But only a replica has the earlier writes, so a read
+        // still needs one.
         let level = if quorums.is_sloppy { ConsistencyLevel::One } else { quorums.r };
-        let quorum = self.quorum(quorums, (LevelUse::Read, level), site, partition);
-        quorum.is_met_by(|replica| self.reaches(site, replica) && self.has_data(replica, quorums, partition))
+
+        let quorum = self.quorum(quorums, LevelUse::Read, level, site, partition);
+        quorum.is_met_by(|replica| self.is_reachable_from(site, replica) && self.has_data(replica, quorums, partition))
     }
 
-    /// Whether a write succeeds if these members store it. They must be serving.
+    /// Whether a write succeeds if the members that `stores` selects store it. It must select only serving members.
     fn can_write(&self, quorums: Quorums, site: &str, partition: PartitionId, stores: impl Fn(NodeId) -> bool) -> bool {
         if quorums.is_linearizable {
             let votes = |replica| stores(replica) && self.has_data(replica, quorums, partition);
             return can_have_leader(self.view, partition, quorums.n, votes);
         }
 
-        let quorum = self.quorum(quorums, (LevelUse::Write, quorums.w), site, partition);
+        let quorum = self.quorum(quorums, LevelUse::Write, quorums.w, site, partition);
         if quorum.is_met_by(&stores) {
             return true;
         }
@@ -203,16 +271,19 @@ impl<'a> Presence<'a> {
             return false;
         }
 
-        // Each fallback that can store a hint replaces one replica whose vote counts.
-        let fallbacks = self.view.fallbacks(self.view.partitions().tokens(partition).0, quorums.n);
-        let spare = fallbacks.into_iter().filter(|node| stores(*node)).count();
+        // Each fallback that can store a hint replaces one missing replica whose vote counts.
+        let first_token = self.view.partitions().tokens(partition).0;
+        let fallbacks = self.view.fallbacks(first_token, quorums.n);
+        let usable_fallbacks = fallbacks.into_iter().filter(|node| stores(*node)).count();
+
         let replicas = self.view.holders(partition, quorums.n).into_iter();
-        let replaced =
-            Vec::from_iter(replicas.filter(|replica| !stores(*replica) && quorum.counts(*replica)).take(spare));
+        let missing = replicas.filter(|replica| !stores(*replica) && quorum.counts(*replica));
+        let replaced = Vec::from_iter(missing.take(usable_fallbacks));
+
         quorum.is_met_by(|replica| stores(replica) || replaced.contains(&replica))
     }
 
-    /// Whether the reads of a serving replica count.
+    /// Whether the reads of a serving replica count in a partition. They do not while it waits for a refill.
     fn has_data(&self, replica: NodeId, quorums: Quorums, partition: PartitionId) -> bool {
         let n = quorums.n.before.max(quorums.n.after).get();
         self.serving[&replica].is_none_or(|found| found.is_trusted(partition.0, n))
@@ -221,41 +292,50 @@ impl<'a> Presence<'a> {
     fn quorum(
         &self,
         quorums: Quorums,
-        request: (LevelUse, ConsistencyLevel),
+        usage: LevelUse,
+        mut level: ConsistencyLevel,
         site: &str,
         partition: PartitionId,
     ) -> Quorum {
         let placement = quorums.placement(self.view, partition);
-        let request = match request {
-            // Another check reports a cluster that is too small for a bucket.
-            (usage, ConsistencyLevel::Count(count)) if usize::from(count) > placement.read_set().len() => {
-                (usage, ConsistencyLevel::All)
-            }
-            _ => request,
-        };
-        Quorum::of(self.view.topology(), &placement, request, site)
+
+        // An R or W above the number of replicas is treated as `all` here, because another check reports a cluster that
+        // is too small for a bucket.
+        if let ConsistencyLevel::Count(count) = level
+            && usize::from(count) > placement.read_set().len()
+        {
+            level = ConsistencyLevel::All;
+        }
+
+        Quorum::of(self.view.topology(), &placement, (usage, level), site)
     }
 
-    /// The worst shortage of a group, with the partitions and sites that have it.
-    fn shortfall(&self, group: &Group) -> Option<Problem> {
-        let sites = self.sites(group.quorums);
-        let all = || self.view.partitions().all();
+    /// The worst shortage of a group, with the partitions and sites that have it. `None` if all its requests succeed.
+    fn worst_shortage(&self, group: &QuorumGroup) -> Option<Problem> {
+        let sites = self.client_sites(group.quorums);
+        let partitions = self.view.partitions();
+
         for shortage in [Shortage::Readers, Shortage::Writers, Shortage::Disks] {
-            let fails = |site: &str, partition| self.lacks(shortage, group.quorums, site, partition);
-            let failing_sites = Vec::from_iter(sites.iter().copied().filter(|site| all().any(|it| fails(site, it))));
+            let fails = |site: &str, partition| self.has_shortage(shortage, group.quorums, site, partition);
+
+            let is_failing_site = |site: &&str| partitions.all().any(|partition| fails(site, partition));
+            let failing_sites = Vec::from_iter(sites.iter().copied().filter(is_failing_site));
             if failing_sites.is_empty() {
                 continue;
             }
 
+            let is_failing_partition =
+                |&partition: &PartitionId| failing_sites.iter().any(|site| fails(site, partition));
             let is_everywhere = failing_sites.len() == sites.len();
             return Some(Problem::NoQuorum {
                 buckets: if group.has_defaults { BucketSet::Defaults } else { BucketSet::Named(group.names.clone()) },
                 shortage,
-                failing: all().filter(|&it| failing_sites.iter().any(|site| fails(site, it))).count(),
-                partitions: self.view.partitions().get().into(),
+                failing: partitions.all().filter(is_failing_partition).count(),
+                partitions: partitions.get().into(),
                 sites: if is_everywhere { Vec::new() } else { failing_sites.into_iter().map(String::from).collect() },
             });
         }
+
         None
     }
 }

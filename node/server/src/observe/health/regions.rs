@@ -1,55 +1,71 @@
-//! The regions in the status of the cluster.
+//! Describes the regions in the status of the cluster, and finds the broken links between them.
+//!
+//! Gossip considers a region up as long as any other region reaches it, so gossip does not show that two regions have
+//! lost contact with each other. Instead, each member reports which regions do not respond to it, and [`RegionLinks`]
+//! combines those reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rondo_api::Region;
+use rondo_api::reports::Reach;
 use rondo_ring::{NodeId, View};
 
 use crate::observe::health::{Findings, is_serving};
 use crate::problem::Problem;
 
-/// A region that lags by more seconds needs attention.
+/// A region needs attention if it lags behind the others by more than this many seconds.
 const LAG_SECONDS_MAX: u64 = 60;
 
-/// The links between regions, as the members find them. Gossip takes a region for up as long as any other one reaches it.
+/// Which regions can reach each other, according to their members.
 #[derive(Default)]
-pub(super) struct Links {
-    /// The pairs of regions that cannot reach each other, although neither is down. The smaller name comes first.
+pub(super) struct RegionLinks {
+    /// The pairs of regions that cannot reach each other, although neither is down. Each pair is in alphabetical order.
     broken: BTreeSet<(String, String)>,
-    /// The regions that another one reaches.
+    /// The regions that at least one other region reaches.
     reached: BTreeSet<String>,
 }
 
-impl Links {
-    /// A link is broken if all members at one end say so, as far as they have answered.
+impl RegionLinks {
+    /// A link is broken if, at one of its ends, all members that have reported say that the other end is silent.
     pub(super) fn of(view: &View, findings: &BTreeMap<NodeId, Findings>) -> Self {
-        let (topology, mut links) = (view.topology(), Self::default());
-        let mut regions = topology.regions();
-        regions.retain(|region| topology.members_in(region).any(|member| is_serving(view, member.id)));
-        for &from in &regions {
-            let told = Vec::from_iter(topology.members_in(from).filter_map(|it| findings.get(&it.id)?.reach.as_ref()));
-            for &to in regions.iter().filter(|to| **to != from && !told.is_empty()) {
-                match told.iter().all(|reach| reach.silent_regions.iter().any(|silent| silent == to)) {
-                    true => links.broken.insert((from.min(to).into(), from.max(to).into())),
-                    false => links.reached.insert(to.into()),
-                };
+        let topology = view.topology();
+        let mut regions_up = topology.regions();
+        regions_up.retain(|region| topology.members_in(region).any(|member| is_serving(view, member.id)));
+
+        let mut links = Self::default();
+        for &from in &regions_up {
+            let members = topology.members_in(from);
+            let reports: Vec<&Reach> = members.filter_map(|member| findings.get(&member.id)?.reach.as_ref()).collect();
+            if reports.is_empty() {
+                continue;
+            }
+
+            for &to in regions_up.iter().filter(|to| **to != from) {
+                let is_silent = reports.iter().all(|reach| reach.silent_regions.iter().any(|silent| silent == to));
+                if is_silent {
+                    links.broken.insert((from.min(to).into(), from.max(to).into()));
+                } else {
+                    links.reached.insert(to.into());
+                }
             }
         }
         links
     }
 
-    pub(super) fn are_whole(&self) -> bool {
-        self.broken.is_empty()
+    pub(super) fn is_any_broken(&self) -> bool {
+        !self.broken.is_empty()
     }
 
     pub(super) fn is_broken(&self, one: &str, other: &str) -> bool {
-        self.broken.iter().any(|(first, second)| (&**first, &**second) == (one.min(other), one.max(other)))
+        self.broken.iter().any(|(first, second)| first == one.min(other) && second == one.max(other))
     }
 
-    /// Whether a member is silent only here, because this region's link to it is down.
-    pub(super) fn is_seen_by_others(&self, view: &View, node: NodeId) -> bool {
-        let regions = view.region(view.this()).zip(view.region(node));
-        regions.is_some_and(|(own, other)| self.is_broken(own, other) && self.reached.contains(other))
+    /// Whether the link from this node's region to a member is broken, while other regions still reach the member.
+    pub(super) fn is_reached_only_by_others(&self, view: &View, node: NodeId) -> bool {
+        let Some(own_region) = view.region(view.this()) else { return false };
+        let Some(its_region) = view.region(node) else { return false };
+
+        self.is_broken(own_region, its_region) && self.reached.contains(its_region)
     }
 
     pub(super) fn problems(&self) -> impl Iterator<Item = Problem> {
@@ -57,27 +73,34 @@ impl Links {
     }
 }
 
-/// Each region, with the greatest lag that a member reports.
-pub(super) fn shown(view: &View, findings: &BTreeMap<NodeId, Findings>) -> Vec<Region> {
+/// The status of each region. Its lag is the greatest that any member reports for it.
+pub(super) fn statuses(view: &View, findings: &BTreeMap<NodeId, Findings>) -> Vec<Region> {
     let topology = view.topology();
-    let region = |name: &str| Region {
-        name: name.into(),
-        places: topology.places().of(name),
-        members: topology.members_in(name).count(),
-        up: topology.members_in(name).filter(|member| is_serving(view, member.id)).count(),
-        lag_seconds: findings.values().filter_map(|found| found.lags.get(name).copied()).max().unwrap_or(0),
-    };
-    topology.regions().into_iter().map(region).collect()
+
+    let mut statuses = Vec::new();
+    for name in topology.regions() {
+        let reported_lags = findings.values().filter_map(|found| found.lags.get(name).copied());
+        statuses.push(Region {
+            name: name.into(),
+            places: topology.places().of(name),
+            members: topology.members_in(name).count(),
+            up: topology.members_in(name).filter(|member| is_serving(view, member.id)).count(),
+            lag_seconds: reported_lags.max().unwrap_or(0),
+        });
+    }
+    statuses
 }
 
 /// What is wrong with a region as a whole.
-pub(super) fn problem(Region { name, places, members, up, lag_seconds }: &Region) -> Option<Problem> {
-    let region = name.clone();
-    if *up == 0 {
+pub(super) fn problem(status: &Region) -> Option<Problem> {
+    let region = status.name.clone();
+    let slots = status.places;
+
+    if status.up == 0 {
         Some(Problem::RegionDown { region })
-    } else if *members < usize::from(*places) {
-        Some(Problem::RegionTooSmall { region, members: *members, slots: *places })
-    } else if *lag_seconds > LAG_SECONDS_MAX {
+    } else if status.members < usize::from(slots) {
+        Some(Problem::RegionTooSmall { region, members: status.members, slots })
+    } else if status.lag_seconds > LAG_SECONDS_MAX {
         Some(Problem::RegionLags { region, seconds_max: LAG_SECONDS_MAX })
     } else {
         None

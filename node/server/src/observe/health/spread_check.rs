@@ -1,4 +1,7 @@
-//! Finds regions that protect less than an operator would think.
+//! Finds regions that protect less data than an operator would expect, for the status of the cluster.
+//!
+//! A region stores data only if it has replica slots, and a bucket uses only the first N slots. So a cluster can have
+//! several regions, and still keep all replicas of a bucket in one of them. The topology calls the slots `places`.
 
 use rondo_coordinator::Conversion;
 use rondo_ring::topology::Role;
@@ -9,26 +12,60 @@ use crate::problem::Problem;
 
 pub(super) fn problems(observer: &Observer<'_>, view: &View) -> Vec<Problem> {
     let topology = view.topology();
-    let unused = topology.regions().into_iter().filter_map(|region| without_places(topology, region));
-    unused.chain(in_one_region(observer, topology)).collect()
+
+    let mut problems = Vec::new();
+    for region in topology.regions() {
+        problems.extend(region_without_slots(topology, region));
+    }
+    problems.extend(buckets_in_one_region(observer, topology));
+    problems
 }
 
-fn without_places(topology: &Topology, region: &str) -> Option<Problem> {
-    let idle = topology.members_in(region).filter(|it| it.role == Role::Normal && topology.places().of(region) == 0);
-    let mut members = Vec::from_iter(idle.map(|member| member.name.clone()));
+/// Names the members that store nothing because their region has no replica slots.
+fn region_without_slots(topology: &Topology, region: &str) -> Option<Problem> {
+    if topology.places().of(region) > 0 {
+        return None;
+    }
+
+    let staying = topology.members_in(region).filter(|member| member.role == Role::Normal);
+    let mut members = Vec::from_iter(staying.map(|member| member.name.clone()));
+    if members.is_empty() {
+        return None;
+    }
+
     members.sort_unstable();
-    (!members.is_empty()).then(|| Problem::RegionUnused { region: region.into(), members })
+    Some(Problem::RegionUnused { region: region.into(), members })
 }
 
-/// Names the buckets with data that only the first region has, until an operator has chosen the default N.
-fn in_one_region(observer: &Observer<'_>, topology: &Topology) -> Option<Problem> {
-    let (places, defaults) = (topology.places(), observer.buckets.chosen());
-    let first = places.first().filter(|_| places.iter().len() > 1 && !defaults.are_chosen_for(places))?;
+/// Names the buckets with data whose replicas are all in the first region, although there are other regions.
+fn buckets_in_one_region(observer: &Observer<'_>, topology: &Topology) -> Option<Problem> {
+    let slots = topology.places();
+    let defaults = observer.buckets.chosen();
+    let first_region = slots.first()?;
 
-    let known = observer.regions.data();
-    let is_alone = |name: &&str| places.of_bucket(observer.buckets.get(name).n).iter().len() == 1;
-    let of_clients = known.buckets().into_iter().filter(|name| !Conversion::is_staging_bucket(name));
-    let buckets = Vec::from_iter(of_clients.filter(is_alone).map(String::from));
+    // The warning ends once an operator has chosen the default N for these regions.
+    let has_several_regions = slots.iter().len() > 1;
+    if !has_several_regions || defaults.are_chosen_for(slots) {
+        return None;
+    }
+
+    let known_data = observer.regions.data();
+    let mut buckets = Vec::new();
+    for name in known_data.buckets() {
+        if Conversion::is_staging_bucket(name) {
+            continue;
+        }
+
+        let n = observer.buckets.get(name).n;
+        let region_count = slots.of_bucket(n).iter().len();
+        if region_count == 1 {
+            buckets.push(String::from(name));
+        }
+    }
+    if buckets.is_empty() {
+        return None;
+    }
+
     let default_n = defaults.bucket().n.get();
-    (!buckets.is_empty()).then(|| Problem::OnlyOneRegion { region: first.into(), buckets, default_n })
+    Some(Problem::OnlyOneRegion { region: first_region.into(), buckets, default_n })
 }

@@ -1,4 +1,13 @@
 //! Decides whether a member may stop now (docs/decisions/0101-stopping-safely.md).
+//!
+//! `service/stopping.rs` asks here for `rondo drain --wait`, and when a pod is told to stop. It first takes a
+//! [`Survey`] of all members, from which a [`StopScenario`] works out what the cluster would be like without the
+//! member. The member has to wait in two cases:
+//!
+//! 1. Some partition would lack a quorum: a majority, or the R or W of one of its buckets. Requests that even a healthy
+//!    cluster cannot serve without the member, such as those with W=all, are no reason to wait.
+//! 2. Some partition has no other replica that could receive the member's handover, so writes that only the member has
+//!    would be lost with its disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,14 +21,14 @@ use rondo_ring::topology::Role;
 use rondo_ring::{Liveness, NodeId, PartitionId, TopologyMember, View};
 use rondo_text::counted;
 
-use super::quorum_check::Group;
+use super::quorum_check::{ANY_SITE, QuorumGroup, uses_local_quorum};
 use super::{Findings, Observer, behind, is_serving};
 use crate::catalogue::quorums::Quorums;
 
-/// The number of members that a reason names.
+/// The most members that are named in a reason to wait.
 const NAMED_MAX: usize = 5;
 
-/// What the members have just said about themselves. Those that did not answer have no report.
+/// What the members have just said about themselves. A member that did not respond has no report.
 pub(crate) struct Survey {
     pub(crate) reports: BTreeMap<NodeId, NodeReport>,
     pub(crate) findings: BTreeMap<NodeId, Findings>,
@@ -58,61 +67,87 @@ impl Survey {
         self.reports.get(&node).is_some_and(|report| report.is_drained)
     }
 
+    /// Why requests could not rely on `member` once the member `stopping` has stopped. `None` if they could.
     fn trouble(&self, view: &View, member: &TopologyMember, stopping: NodeId) -> Option<Trouble> {
         let node = member.id;
-        let findings = self.findings.get(&node).filter(|found| !found.is_silent && self.reports.contains_key(&node));
-        match findings {
-            _ if member.role == Role::Lost => Some(Trouble::Lost),
-            _ if view.liveness(node) == Liveness::Down => Some(Trouble::Down),
-            None => Some(Trouble::Silent),
-            Some(_) if self.is_drained(node) => Some(Trouble::Drained),
-            Some(_) if self.is_unreached(node, stopping) => Some(Trouble::Unreached),
-            Some(found) if found.stores_nothing() => Some(Trouble::CannotWrite),
-            Some(found) if !found.untrusted.is_empty() => Some(Trouble::Refilling),
-            Some(_) => None,
+        if member.role == Role::Lost {
+            return Some(Trouble::Lost);
+        }
+        if view.liveness(node) == Liveness::Down {
+            return Some(Trouble::Down);
+        }
+
+        let findings = match self.findings.get(&node) {
+            Some(findings) if !findings.is_silent && self.reports.contains_key(&node) => findings,
+            _ => return Some(Trouble::Silent),
+        };
+
+        if self.is_drained(node) {
+            Some(Trouble::Drained)
+        } else if self.is_unreached(node, stopping) {
+            Some(Trouble::Unreached)
+        } else if findings.stores_nothing() {
+            Some(Trouble::CannotWrite)
+        } else if !findings.untrusted.is_empty() {
+            Some(Trouble::Refilling)
+        } else {
+            None
         }
     }
 
-    /// A node that has just restarted helps only those coordinators that have noticed its return.
+    /// Whether a member other than `stopping` does not see `node` as up. A node that has just restarted helps only the
+    /// coordinators that have noticed its return.
     fn is_unreached(&self, node: NodeId, stopping: NodeId) -> bool {
-        let remaining = self.reports.iter().filter(|(reporter, _)| **reporter != stopping);
-        remaining.flat_map(|(_, report)| &report.peers).any(|peer| peer.node == node.0 && peer.seen != Seen::Up)
+        let remaining_reports = self.reports.iter().filter(|(reporter, _)| **reporter != stopping);
+        let mut peers = remaining_reports.flat_map(|(_, report)| &report.peers);
+        peers.any(|peer| peer.node == node.0 && peer.seen != Seen::Up)
     }
 }
 
-/// A read or a write from a client in a site.
+/// A kind of request: a read or a write with some R or W, from a client in some site.
 #[derive(Clone, Copy)]
-struct Request<'a> {
+struct RequestKind<'a> {
     usage: LevelUse,
     level: ConsistencyLevel,
     site: &'a str,
 }
 
 /// The cluster as it would be if one member stopped.
-struct Stop<'a> {
+///
+/// The methods take a bucket's [`Quorums`] as `bucket`, because its replicas, R and W are all that matters here.
+struct StopScenario<'a> {
     view: &'a View,
     survey: &'a Survey,
-    node: NodeId,
-    /// The troubles of the other members.
+    /// The member that wants to stop.
+    stopping: NodeId,
+    /// The other members on which requests cannot fully rely.
     troubles: BTreeMap<NodeId, Trouble>,
     /// The regions in which some member is up.
     regions_up: BTreeSet<Option<&'a str>>,
 }
 
-impl<'a> Stop<'a> {
-    fn new(view: &'a View, survey: &'a Survey, node: NodeId) -> Self {
+impl<'a> StopScenario<'a> {
+    fn new(view: &'a View, survey: &'a Survey, stopping: NodeId) -> Self {
         let members = view.topology().members();
-        let others = members.iter().filter(|member| member.id != node);
-        let troubles = others.filter_map(|member| Some((member.id, survey.trouble(view, member, node)?))).collect();
-        let regions_up = members.iter().filter(|it| is_serving(view, it.id)).map(TopologyMember::region).collect();
-        Self { view, survey, node, troubles, regions_up }
+
+        let mut troubles = BTreeMap::new();
+        for member in members.iter().filter(|member| member.id != stopping) {
+            if let Some(trouble) = survey.trouble(view, member, stopping) {
+                troubles.insert(member.id, trouble);
+            }
+        }
+
+        let serving = members.iter().filter(|member| is_serving(view, member.id));
+        let regions_up = serving.map(TopologyMember::region).collect();
+
+        Self { view, survey, stopping, troubles, regions_up }
     }
 
-    /// Lets the replicas that are behind not count for reads.
+    /// Also marks the replicas that are behind, so that they do not count for reads.
     fn with_backlogs(mut self) -> Self {
         let behind = behind::backlogs(self.view, &self.survey.findings).into_keys();
 
-        for replica in behind.filter(|replica| *replica != self.node) {
+        for replica in behind.filter(|replica| *replica != self.stopping) {
             self.troubles.entry(replica).or_insert(Trouble::Behind);
         }
 
@@ -120,7 +155,7 @@ impl<'a> Stop<'a> {
     }
 
     fn reason_to_wait(&self, buckets: &[Quorums]) -> Option<String> {
-        let without_quorum = BTreeSet::from_iter(buckets.iter().flat_map(|bucket| self.endangered(*bucket)));
+        let without_quorum = BTreeSet::from_iter(buckets.iter().flat_map(|bucket| self.without_quorum(*bucket)));
         if !without_quorum.is_empty() {
             let partitions = counted(without_quorum.len(), "partition", "partitions");
             return Some(format!("{partitions} would have no quorum, because {}", self.causes()));
@@ -135,6 +170,7 @@ impl<'a> Stop<'a> {
         None
     }
 
+    /// Describes the troubles of the other members.
     fn causes(&self) -> String {
         let members = self.view.topology().members().iter();
         let causes = members.filter_map(|member| Some(self.troubles.get(&member.id)?.describe(&member.name)));
@@ -143,90 +179,95 @@ impl<'a> Stop<'a> {
         if causes.is_empty() { "data is moving".into() } else { causes.join(", and ") }
     }
 
-    /// The partitions of a bucket in which no other replica is there to take what only the member may have.
+    /// The partitions of a bucket in which no other replica can receive the stopping member's handover.
     fn without_receiver(&self, bucket: Quorums) -> Vec<PartitionId> {
-        // Whether a replica with a full disk has everything already, only the handover can tell.
-        let may_receive = |replica: &NodeId| {
-            let is_there = matches!(self.troubles.get(replica), None | Some(Trouble::Behind | Trouble::CannotWrite));
-            *replica != self.node && is_there
-        };
-
         let lacks_receiver = |partition: &PartitionId| {
             let replicas = bucket.placement(self.view, *partition).read_set();
-            replicas.len() > 1 && replicas.contains(&self.node) && !replicas.iter().any(may_receive)
+            let needs_handover = replicas.len() > 1 && replicas.contains(&self.stopping);
+            needs_handover && !replicas.iter().any(|replica| self.may_receive_handover(*replica))
         };
 
         self.view.partitions().all().filter(lacks_receiver).collect()
     }
 
-    /// The partitions of a bucket for whose quorums the member has to wait.
-    fn endangered(&self, bucket: Quorums) -> Vec<PartitionId> {
+    fn may_receive_handover(&self, replica: NodeId) -> bool {
+        // A replica that cannot write may have everything already. Only the handover itself can find that out.
+        let is_there = matches!(self.troubles.get(&replica), None | Some(Trouble::Behind | Trouble::CannotWrite));
+        replica != self.stopping && is_there
+    }
+
+    /// The partitions of a bucket that would lack a quorum for which the stopping member has to wait.
+    fn without_quorum(&self, bucket: Quorums) -> Vec<PartitionId> {
         let mut requests = self.default_requests(bucket);
 
         // Any request can ask for a majority, whatever the bucket's own R and W are.
-        if !is_local(bucket) {
-            let majority = |usage| Request { usage, level: ConsistencyLevel::Quorum, site: "" };
-            requests.extend([LevelUse::Read, LevelUse::Write].map(majority));
-        }
-
-        // Writes lose nothing with a node that cannot write, and a restart may be its cure.
-        if self.survey.findings.get(&self.node).is_some_and(Findings::stores_nothing) {
-            requests.retain(|request| request.usage == LevelUse::Read);
-        }
-
-        let is_endangered = |partition: &PartitionId| requests.iter().any(|it| self.needs(bucket, *partition, *it));
-        self.view.partitions().all().filter(is_endangered).collect()
-    }
-
-    /// Counts the partitions of a bucket by the replicas that would be left.
-    fn count(&self, bucket: Quorums) -> Partitions {
-        let requests = self.default_requests(bucket);
-        let mut counted = Partitions { total: self.view.partitions().get().into(), ..Partitions::default() };
-
-        for partition in self.view.partitions().all() {
-            let placement = bucket.placement(self.view, partition);
-            let n = placement.n.in_phase(placement.phase).0;
-            let is_well = |replica: &&NodeId| **replica != self.node && !self.troubles.contains_key(replica);
-
-            if !requests.iter().all(|request| self.succeeds(bucket, partition, *request)) {
-                counted.below_quorum += 1;
-            } else if placement.read_set().iter().filter(is_well).count() < n.get().into() {
-                counted.quorum += 1;
-            } else {
-                counted.all_owners += 1;
+        if !uses_local_quorum(bucket) {
+            for usage in [LevelUse::Read, LevelUse::Write] {
+                requests.push(RequestKind { usage, level: ConsistencyLevel::Quorum, site: ANY_SITE });
             }
         }
 
-        counted
-    }
-
-    /// Reads and writes with the bucket's R and W. With `local-quorum`, they come from every site that has a member left.
-    fn default_requests(&self, bucket: Quorums) -> Vec<Request<'a>> {
-        let is_left = |other| other != self.node && is_serving(self.view, other) && !self.survey.is_drained(other);
-        let client_sites = if is_local(bucket) { sites(self.view.topology(), is_left) } else { [""].into() };
-        let mut requests = Vec::new();
-
-        for site in client_sites {
-            requests.push(Request { usage: LevelUse::Read, level: bucket.r, site });
-            requests.push(Request { usage: LevelUse::Write, level: bucket.w, site });
+        // A member that cannot write is of no use to writes anyway, and a restart may cure it.
+        if self.survey.findings.get(&self.stopping).is_some_and(Findings::stores_nothing) {
+            requests.retain(|request| request.usage == LevelUse::Read);
         }
 
+        let must_wait =
+            |partition: &PartitionId| requests.iter().any(|request| self.must_wait_for(bucket, *partition, *request));
+        self.view.partitions().all().filter(must_wait).collect()
+    }
+
+    /// Counts the partitions of a bucket that would have all their replicas, only a quorum, or less than a quorum.
+    fn count_partitions(&self, bucket: Quorums) -> Partitions {
+        let requests = self.default_requests(bucket);
+        let is_healthy = |replica: &&NodeId| **replica != self.stopping && !self.troubles.contains_key(replica);
+        let mut counts = Partitions { total: self.view.partitions().get().into(), ..Partitions::default() };
+
+        for partition in self.view.partitions().all() {
+            let placement = bucket.placement(self.view, partition);
+            let (read_n, _) = placement.n.in_phase(placement.phase);
+            let healthy_replicas = placement.read_set().iter().filter(is_healthy).count();
+
+            if !requests.iter().all(|request| self.succeeds(bucket, partition, *request)) {
+                counts.below_quorum += 1;
+            } else if healthy_replicas < usize::from(read_n.get()) {
+                counts.quorum += 1;
+            } else {
+                counts.all_owners += 1;
+            }
+        }
+
+        counts
+    }
+
+    /// Reads and writes with the bucket's own R and W. With `local-quorum` the client's site matters, so there is a
+    /// read and a write from every site that would have a member left.
+    fn default_requests(&self, bucket: Quorums) -> Vec<RequestKind<'a>> {
+        let remains = |node| node != self.stopping && is_serving(self.view, node) && !self.survey.is_drained(node);
+        let client_sites =
+            if uses_local_quorum(bucket) { sites(self.view.topology(), remains) } else { [ANY_SITE].into() };
+
+        let mut requests = Vec::new();
+        for site in client_sites {
+            requests.push(RequestKind { usage: LevelUse::Read, level: bucket.r, site });
+            requests.push(RequestKind { usage: LevelUse::Write, level: bucket.w, site });
+        }
         requests
     }
 
-    /// Whether such a request needs the member now, but will not once the cluster has recovered.
-    fn needs(&self, bucket: Quorums, partition: PartitionId, request: Request<'_>) -> bool {
+    /// Whether such a request needs the stopping member now, but will not need it once the cluster has recovered.
+    fn must_wait_for(&self, bucket: Quorums, partition: PartitionId, request: RequestKind<'_>) -> bool {
         let quorum = self.quorum(bucket, partition, request);
-        if !quorum.counts(self.node) {
+        if !quorum.counts(self.stopping) {
             return false;
         }
 
-        // With N=1 or W=all, there will never be a better moment.
-        if !quorum.is_met_by(|replica| replica != self.node) {
+        // Even all other replicas together are too few, as with N=1 or W=all. There will never be a better moment.
+        if !quorum.is_met_by(|replica| replica != self.stopping) {
             return false;
         }
 
-        // Requests that fail for the outage of a region must not stop maintenance in the other regions.
+        // The request fails anyway because a whole region is down. That must not stop maintenance in the other regions.
         if !quorum.is_met_by(|replica| self.regions_up.contains(&self.view.region(replica))) {
             return false;
         }
@@ -234,74 +275,78 @@ impl<'a> Stop<'a> {
         !self.succeeds(bucket, partition, request)
     }
 
-    /// Whether such a request succeeds without the member. Fallbacks do not count.
-    fn succeeds(&self, bucket: Quorums, partition: PartitionId, request: Request<'_>) -> bool {
+    /// Whether such a request succeeds without the stopping member. Fallbacks do not count.
+    fn succeeds(&self, bucket: Quorums, partition: PartitionId, request: RequestKind<'_>) -> bool {
         let quorum = self.quorum(bucket, partition, request);
-        let reads = |replica| self.can_read(replica, bucket, partition);
-        let writes = |replica| self.can_write(replica);
+        let can_read = |replica| self.can_read(replica, bucket, partition);
+        let can_write = |replica| self.can_write(replica);
 
         match request.usage {
-            LevelUse::Read => quorum.is_met_by(reads),
+            LevelUse::Read => quorum.is_met_by(can_read),
             LevelUse::Write if bucket.is_linearizable => {
-                can_have_leader(self.view, partition, bucket.n, |replica| reads(replica) && writes(replica))
+                can_have_leader(self.view, partition, bucket.n, |replica| can_read(replica) && can_write(replica))
             }
-            LevelUse::Write => quorum.is_met_by(writes),
+            LevelUse::Write => quorum.is_met_by(can_write),
         }
     }
 
-    fn quorum(&self, bucket: Quorums, partition: PartitionId, request: Request<'_>) -> Quorum {
+    fn quorum(&self, bucket: Quorums, partition: PartitionId, request: RequestKind<'_>) -> Quorum {
         let placement = bucket.placement(self.view, partition);
         Quorum::of(self.view.topology(), &placement, (request.usage, request.level), request.site)
     }
 
     fn can_read(&self, replica: NodeId, bucket: Quorums, partition: PartitionId) -> bool {
         match self.troubles.get(&replica) {
-            None => replica != self.node,
+            None => replica != self.stopping,
+            // Such a replica still serves reads of the partitions whose data it has.
             Some(Trouble::Refilling | Trouble::CannotWrite) => {
-                self.survey.findings[&replica].is_trusted(partition.0, bucket.n.before.max(bucket.n.after).get())
+                let n = bucket.n.before.max(bucket.n.after).get();
+                self.survey.findings[&replica].is_trusted(partition.0, n)
             }
             Some(_) => false,
         }
     }
 
     fn can_write(&self, replica: NodeId) -> bool {
-        replica != self.node && matches!(self.troubles.get(&replica), None | Some(Trouble::Refilling | Trouble::Behind))
+        let takes_writes = matches!(self.troubles.get(&replica), None | Some(Trouble::Refilling | Trouble::Behind));
+        replica != self.stopping && takes_writes
     }
-}
-
-fn is_local(bucket: Quorums) -> bool {
-    [bucket.r, bucket.w].contains(&ConsistencyLevel::LocalQuorum)
 }
 
 impl Observer<'_> {
     /// Says why a member must not stop yet. `None` if the others can spare it.
     pub(crate) fn reason_to_wait(&self, view: &View, survey: &Survey, node: NodeId) -> Option<String> {
-        Stop::new(view, survey, node).with_backlogs().reason_to_wait(&self.used_quorums(view))
+        let scenario = StopScenario::new(view, survey, node).with_backlogs();
+        scenario.reason_to_wait(&self.used_quorums(view))
     }
 
     /// Says why a member should not even be drained yet.
     ///
-    /// A replica that is behind is no such reason. The member's own clients may write faster with W=1 than the replica can
-    /// follow, and only the drain ends that.
+    /// Unlike [`reason_to_wait`](Self::reason_to_wait), this ignores replicas that are behind. The member's own clients
+    /// may write faster with W=1 than such a replica can follow, and only the drain ends those writes.
     pub(crate) fn reason_to_keep_serving(&self, view: &View, survey: &Survey, node: NodeId) -> Option<String> {
-        Stop::new(view, survey, node).reason_to_wait(&self.used_quorums(view))
+        let scenario = StopScenario::new(view, survey, node);
+        scenario.reason_to_wait(&self.used_quorums(view))
     }
 
+    /// Counts the partitions of the bucket that would suffer most if a member stopped now. On a tie, it prefers the
+    /// buckets with the default N, R and W.
+    pub(crate) fn partitions_if_stopped(&self, view: &View, survey: &Survey, node: NodeId) -> Partitions {
+        let scenario = StopScenario::new(view, survey, node).with_backlogs();
+        let counts = self.used_groups(view).map(|group| (scenario.count_partitions(group.quorums), group.has_defaults));
+
+        let worst = counts.max_by_key(|(partitions, has_defaults)| (partitions.below_quorum, *has_defaults));
+        let (partitions, _) = worst.expect("invariant: the defaults count unless another bucket does");
+        partitions
+    }
+
+    /// The distinct combinations of replicas, R and W that clients use.
     fn used_quorums(&self, view: &View) -> Vec<Quorums> {
         self.used_groups(view).map(|group| group.quorums).collect()
     }
 
-    /// The partitions of the bucket that would suffer most if a member stopped now.
-    pub(crate) fn partitions_if_stopped(&self, view: &View, survey: &Survey, node: NodeId) -> Partitions {
-        let stop = Stop::new(view, survey, node).with_backlogs();
-        let counts = self.used_groups(view).map(|group| (stop.count(group.quorums), group.has_defaults));
-        let worst = counts.max_by_key(|(counted, has_defaults)| (counted.below_quorum, *has_defaults));
-
-        worst.expect("invariant: the defaults count unless another bucket does").0
-    }
-
-    fn used_groups(&self, view: &View) -> impl Iterator<Item = Group> + use<> {
-        Group::all(self, view).into_iter().filter(|group| group.is_used)
+    fn used_groups(&self, view: &View) -> impl Iterator<Item = QuorumGroup> + use<> {
+        QuorumGroup::all(self, view).into_iter().filter(|group| group.is_used)
     }
 }
 

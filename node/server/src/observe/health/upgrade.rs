@@ -1,4 +1,5 @@
-//! The upgrade in the status of the cluster.
+//! Describes the progress of an upgrade, for the status of the cluster. The state machine in `rondo_gossip::upgrade`
+//! decides when the cluster version rises, and this file only translates its status into the API's type.
 
 use rondo_api::Upgrade;
 use rondo_gossip::upgrade::{Stage, Status};
@@ -10,22 +11,31 @@ impl Observer<'_> {
     /// How far an upgrade has come.
     pub fn upgrade(&self, view: &View) -> Upgrade {
         let Status { version, is_held, stage } = self.membership.now().upgrade.clone();
-        let (state, obstacles, left) = match stage {
-            Stage::Waiting(obstacles) => ("waiting", obstacles, None),
-            Stage::Held => ("held", Vec::new(), None),
-            Stage::Settling(left) => ("settling", Vec::new(), Some(left)),
-            Stage::Finishing => ("finishing", Vec::new(), None),
-            Stage::Finished => ("finished", Vec::new(), None),
+
+        let mut waiting_for = Vec::new();
+        let mut finishes_in_s = None;
+        let state = match stage {
+            Stage::Waiting(obstacles) => {
+                waiting_for.extend(obstacles.iter().map(|obstacle| obstacle.describe(view.topology())));
+                waiting_for.sort_unstable();
+                "waiting"
+            }
+            Stage::Held => "held",
+            Stage::Settling(time_left) => {
+                finishes_in_s = Some(time_left.as_secs());
+                "settling"
+            }
+            Stage::Finishing => "finishing",
+            Stage::Finished => "finished",
         };
-        let mut waiting_for: Vec<_> = obstacles.iter().map(|obstacle| obstacle.describe(view.topology())).collect();
-        waiting_for.sort_unstable();
+
         Upgrade {
             cluster_version: version.0,
             highest_version: ClusterVersion::HIGHEST.0,
             state: state.into(),
             held: is_held,
             waiting_for,
-            finishes_in_s: left.map(|left| left.as_secs()),
+            finishes_in_s,
         }
     }
 }

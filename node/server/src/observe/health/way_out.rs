@@ -1,4 +1,11 @@
-//! How a cluster goes on if the members that are down never return, and what that loses.
+//! Works out how a cluster can go on if the members that are down never return, and which data that would lose.
+//!
+//! The status of the cluster recommends one of three [`WayOut`]s. From the mildest to the most drastic, they are:
+//!
+//! 1. Remove the members, so that the others take over their partitions.
+//! 2. Replace them with empty nodes of the same names.
+//! 3. Recover the cluster from the survivors, which may lose acknowledged writes. `rondo recover` reports that loss
+//!    with [`lost_partitions`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,27 +20,15 @@ use crate::observe::health::{Findings, Observer, is_serving};
 use crate::problem::{Problem, WayOut};
 
 impl WayOut {
-    /// The mildest way that the cluster would carry out.
+    /// The mildest way to give up the members that are down that the cluster would accept.
     pub(super) fn of(view: &View, writes: &Writes, findings: &BTreeMap<NodeId, Findings>) -> Self {
-        let (topology, survives) = (view.topology(), |node| is_serving(view, node));
-        let down = topology.members().iter().filter(|member| member.role != Role::Lost && !survives(member.id));
+        let members = view.topology().members().iter();
+        let down = members.filter(|member| member.role != Role::Lost && !is_serving(view, member.id));
         let removals = Vec::from_iter(down.map(|member| Change::Remove(member.id)));
-        let is_allowed = |(at, removal)| topology.check_after(&removals[..at], removal).is_ok();
-        let has_voters =
-            2 * topology.voters().iter().filter(|voter| survives(**voter)).count() > topology.voters().len();
-        let is_refused = |removal| topology.check_majorities(&removals, removal, &writes.factors).is_err();
-        // A bucket with W=1 has accepted that any one disk takes writes along.
-        let local = writes.buckets.keys().copied().filter(|(_, w)| *w == ConsistencyLevel::LocalQuorum);
-        let lost = || lost_partitions(topology, writes.majorities().chain(local), findings, survives);
-        let is_left = |(region, _)| topology.members().iter().any(|it| it.region() == Some(region) && survives(it.id));
-        let mut problems = findings.values().flat_map(|found| &found.problems);
-        let lacks_space = problems.any(|problem| matches!(problem, Problem::NoSpaceToTakeOver { .. }));
-        if !has_voters
-            || !topology.places().iter().all(is_left)
-            || !removals.is_empty() && (removals.iter().any(is_refused) || lost().without_quorum > 0)
-        {
+
+        if needs_recovery(view, &removals, writes, findings) {
             Self::Recover
-        } else if removals.iter().enumerate().all(is_allowed) && !lacks_space {
+        } else if are_allowed(view.topology(), &removals) && !lacks_space_to_take_over(findings) {
             Self::Remove
         } else {
             Self::Replace
@@ -41,57 +36,137 @@ impl WayOut {
     }
 }
 
-/// An N and a W.
-type Level = (Replication, ConsistencyLevel);
+/// Whether only a recovery can give up the members that are down. `removals` has a removal for each of them.
+fn needs_recovery(view: &View, removals: &[Change], writes: &Writes, findings: &BTreeMap<NodeId, Findings>) -> bool {
+    let topology = view.topology();
+    let survives = |node| is_serving(view, node);
 
-/// The ways in which a cluster acknowledges writes.
+    // Without a majority of the voters, no change of membership can be decided.
+    let surviving_voters = topology.voters().iter().filter(|voter| survives(**voter)).count();
+    if 2 * surviving_voters <= topology.voters().len() {
+        return true;
+    }
+
+    // Every region with replica slots needs a survivor.
+    for (region, _) in topology.places().iter() {
+        let mut members = topology.members().iter().filter(|member| member.region() == Some(region));
+        if !members.any(|member| survives(member.id)) {
+            return true;
+        }
+    }
+
+    if removals.is_empty() {
+        return false;
+    }
+
+    // The cluster refuses a removal after which some partition would have lost a majority of its replicas (T8).
+    if removals.iter().any(|removal| topology.check_majorities(removals, removal, &writes.factors).is_err()) {
+        return true;
+    }
+
+    // The operator has to confirm the loss of writes that a majority or a local quorum has acknowledged. Lower levels
+    // do not count: a bucket with W=1 has accepted that the loss of any one disk can lose writes.
+    let local_quorums = writes.buckets.keys().copied().filter(|(_, w)| *w == ConsistencyLevel::LocalQuorum);
+    let levels = writes.majorities().chain(local_quorums);
+    lost_partitions(topology, levels, findings, survives).without_quorum > 0
+}
+
+/// Whether the topology allows these removals, one after the other.
+fn are_allowed(topology: &Topology, removals: &[Change]) -> bool {
+    removals.iter().enumerate().all(|(index, removal)| topology.check_after(&removals[..index], removal).is_ok())
+}
+
+/// Whether some member has no room for its share of the data of the members that are down.
+fn lacks_space_to_take_over(findings: &BTreeMap<NodeId, Findings>) -> bool {
+    let mut problems = findings.values().flat_map(|found| &found.problems);
+    problems.any(|problem| matches!(problem, Problem::NoSpaceToTakeOver { .. }))
+}
+
+/// An N and a W, which together say which replicas may have acknowledged a write.
+type WriteLevel = (Replication, ConsistencyLevel);
+
+/// The combinations of N and W with which a cluster acknowledges writes.
 pub struct Writes {
-    /// Every N in force. A request can ask for a majority in any bucket.
+    /// Every N in force. A request can ask for a majority in any bucket, whatever the bucket's own W is.
     pub factors: BTreeSet<ReplicationFactor>,
-    /// The names of the buckets by their own N and W. `*` stands for those without properties.
-    pub buckets: BTreeMap<Level, Vec<String>>,
+    /// The names of the buckets, by their own N and W. `*` stands for the buckets without properties.
+    pub buckets: BTreeMap<WriteLevel, Vec<String>>,
 }
 
 impl Writes {
-    /// Those of all buckets.
+    /// Collects the N and W of all buckets.
     pub fn of(observer: &Observer<'_>, view: &View) -> Self {
-        let mut buckets = BTreeMap::<_, Vec<_>>::new();
-        for (name, bucket) in observer.buckets.all().into_iter().chain([("*".into(), observer.buckets.defaults())]) {
-            buckets
-                .entry((view.replication(&name, observer.buckets.get(&name).first_n()), bucket.w))
-                .or_default()
-                .push(name);
+        let listed_buckets = observer.buckets.all();
+        let other_buckets = ("*".into(), observer.buckets.defaults());
+
+        let mut buckets = BTreeMap::<WriteLevel, Vec<String>>::new();
+        for (name, bucket) in listed_buckets.into_iter().chain([other_buckets]) {
+            let n_in_force = view.replication(&name, observer.buckets.get(&name).first_n());
+            buckets.entry((n_in_force, bucket.w)).or_default().push(name);
         }
+
         Self { factors: observer.buckets.in_force(), buckets }
     }
 
-    /// A majority of each N in force.
-    pub fn majorities(&self) -> impl Iterator<Item = Level> + Clone {
+    /// Each N in force, with a majority as its W.
+    pub fn majorities(&self) -> impl Iterator<Item = WriteLevel> + Clone {
         self.factors.iter().map(|&n| (n.into(), ConsistencyLevel::Quorum))
     }
 }
 
-/// Counts the partitions that lose data with the members that do not survive, at any of these levels. A survivor that waits for
-/// a refill may have lost what it acknowledged together with one of them.
+/// Counts the partitions that lose data at any of these levels if only the members that `survives` selects remain.
+///
+/// A partition is `without_survivor` if all its replicas are lost. It is `without_quorum` if some write may have been
+/// acknowledged only by replicas that no longer have it.
 pub fn lost_partitions(
     topology: &Topology,
-    levels: impl Iterator<Item = Level> + Clone,
+    levels: impl Iterator<Item = WriteLevel> + Clone,
     findings: &BTreeMap<NodeId, Findings>,
     survives: impl Fn(NodeId) -> bool,
 ) -> LostPartitions {
     let total = topology.current().partitions().get();
     let mut lost = LostPartitions { total, without_survivor: 0, without_quorum: 0 };
-    for partition in 0..total {
-        let placements = || levels.clone().map(|(n, w)| (topology.placement(PartitionId(partition), n), w));
-        let is_lost = |replica: &NodeId| !survives(*replica);
-        let lacks = |replica| is_lost(&replica) || findings.get(&replica).is_some_and(|it| it.may_lack(partition));
-        lost.without_survivor +=
-            usize::from(placements().any(|(placement, _)| placement.read_set().iter().all(is_lost)));
-        lost.without_quorum += usize::from(placements().any(|(placement, w)| {
-            // Only the replicas that reads ask have the writes from before a move.
-            let votes = |replica| Quorum::of(topology, &placement, (LevelUse::Read, w), site(topology, replica));
-            placement.read_set().iter().any(|replica| is_lost(replica) && votes(*replica).is_met_by(lacks))
-        }));
+
+    for partition in (0..total).map(PartitionId) {
+        if levels.clone().any(|level| has_no_survivor(topology, partition, level, &survives)) {
+            lost.without_survivor += 1;
+        }
+        if levels.clone().any(|level| may_lose_writes(topology, partition, level, findings, &survives)) {
+            lost.without_quorum += 1;
+        }
     }
+
     lost
+}
+
+fn has_no_survivor(
+    topology: &Topology,
+    partition: PartitionId,
+    (n, _): WriteLevel,
+    survives: &impl Fn(NodeId) -> bool,
+) -> bool {
+    let replicas = topology.placement(partition, n).read_set();
+    !replicas.iter().any(|replica| survives(*replica))
+}
+
+/// Whether a lost replica could have formed a write quorum with only such replicas as may now lack the write.
+fn may_lose_writes(
+    topology: &Topology,
+    partition: PartitionId,
+    (n, w): WriteLevel,
+    findings: &BTreeMap<NodeId, Findings>,
+    survives: &impl Fn(NodeId) -> bool,
+) -> bool {
+    // A survivor that waits for a refill may have lost a write that it acknowledged together with a lost replica.
+    let may_lack_write =
+        |replica| !survives(replica) || findings.get(&replica).is_some_and(|found| found.may_lack(partition.0));
+
+    let placement = topology.placement(partition, n);
+    let mut lost_replicas = placement.read_set().iter().filter(|replica| !survives(**replica));
+
+    lost_replicas.any(|replica| {
+        // W is counted as for a read, because only the replicas that reads ask have the writes from before a move.
+        let quorum = Quorum::of(topology, &placement, (LevelUse::Read, w), site(topology, *replica));
+        quorum.is_met_by(may_lack_write)
+    })
 }

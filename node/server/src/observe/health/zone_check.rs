@@ -1,4 +1,8 @@
-//! Finds uneven zones and members outside their zone, and says where a new node helps.
+//! Checks the members' disks and zones, for the status of the cluster. It finds disks that are almost full, members
+//! that run outside their zone, and zones of uneven size.
+//!
+//! A key's replicas are spread over the zones, so the members of a small zone store more than their share, and a new
+//! node helps only in the right zone. The problems therefore say which nodes to add, and where.
 
 use std::collections::BTreeSet;
 
@@ -10,33 +14,43 @@ use rondo_ring::{Member, ReplicationFactor, Topology};
 
 use crate::problem::{NewNodes, Problem, UNSET_ZONE};
 
-/// A disk with less than this share of free space needs attention.
+/// A disk needs attention if less than this fraction of it is free.
 const FREE_MIN: f64 = 0.1;
 
-/// The problems. `factors` has the N of every bucket.
+/// Runs the checks. `factors` has the N of every bucket, and `infos` has what the nodes gossip about themselves.
 pub(super) fn problems(topology: &Topology, factors: &BTreeSet<ReplicationFactor>, infos: &[NodeInfo]) -> Vec<Problem> {
     let is_member = |info: &&NodeInfo| topology.member(info.id).is_some_and(|member| member.role != Role::Lost);
     let infos = infos.iter().filter(is_member);
-    let mut found = Vec::from_iter(infos.clone().filter_map(|info| full_disk(topology, info)));
-    found.extend(infos.filter_map(|info| outside_its_zone(topology, info)));
-    for region in BTreeSet::from_iter(topology.members().iter().map(|member| member.region())) {
-        found.extend(factors.iter().rev().find_map(|n| uneven_zones(topology, region, *n)));
+
+    let mut problems = Vec::from_iter(infos.clone().filter_map(|info| almost_full_disk(topology, info)));
+    problems.extend(infos.filter_map(|info| outside_its_zone(topology, info)));
+
+    // Each region is reported once, for the highest N at which its zones are uneven.
+    let regions = BTreeSet::from_iter(topology.members().iter().map(|member| member.region()));
+    for region in regions {
+        let mut highest_first = factors.iter().rev();
+        problems.extend(highest_first.find_map(|n| uneven_zones(topology, region, *n)));
     }
-    found
+
+    problems
 }
 
+/// Finds a member of a region that stores more than its fair share of the buckets with this N.
 fn uneven_zones(topology: &Topology, region: Option<&str>, n: ReplicationFactor) -> Option<Problem> {
     let members = staying_members(topology, region);
     let replicas = topology.replicas_in(region, n)?;
     let Overload { member, share, fair_share } = capacity::overload(&members, replicas)?;
+
     let additions = capacity::additions(&members, replicas).into_iter();
+    let additions = additions.map(|((zone, weight), count)| NewNodes { count, weight, zone: Some(zone) });
+
     Some(Problem::ZonesUneven {
         n: n.get(),
         member: topology.member(member.id)?.name.clone(),
         zone: member.zone.clone(),
         percent: percent(share),
         fair_percent: percent(fair_share),
-        additions: additions.map(|((zone, weight), count)| NewNodes { count, weight, zone: Some(zone) }).collect(),
+        additions: additions.collect(),
     })
 }
 
@@ -51,33 +65,48 @@ pub(crate) fn is_almost_full(info: &NodeInfo) -> bool {
     used > 0.0 && free < FREE_MIN * (used + free)
 }
 
-fn full_disk(topology: &Topology, info: &NodeInfo) -> Option<Problem> {
-    is_almost_full(info).then(|| Problem::DiskAlmostFull { member: info.name.clone(), relief: relief(topology, info) })
+fn almost_full_disk(topology: &Topology, info: &NodeInfo) -> Option<Problem> {
+    if !is_almost_full(info) {
+        return None;
+    }
+
+    Some(Problem::DiskAlmostFull { member: info.name.clone(), relief: relieving_nodes(topology, info) })
 }
 
-/// The new nodes that take data from this member. `None` if it is to own nothing anyway.
-fn relief(topology: &Topology, info: &NodeInfo) -> Option<NewNodes> {
+/// The new nodes that would take data from this member. `None` if the member is not meant to keep any data anyway.
+fn relieving_nodes(topology: &Topology, info: &NodeInfo) -> Option<NewNodes> {
     let region = topology.region(info.id);
     let members = staying_members(topology, region);
     let index = members.iter().position(|member| member.id == info.id)?;
-    let count = capacity::nodes_to_relieve(&members, index, topology.replicas_in(region, topology.n())?);
-    let Member { zone, weight, .. } = &members[index];
+    let replicas = topology.replicas_in(region, topology.n())?;
+    let count = capacity::nodes_to_relieve(&members, index, replicas);
+
+    let full_member = &members[index];
     let has_zones = topology.members().iter().any(|member| member.zone != UNSET_ZONE);
-    Some(NewNodes { count, weight: *weight, zone: has_zones.then(|| zone.clone()) })
+    let zone = if has_zones { Some(full_member.zone.clone()) } else { None };
+
+    Some(NewNodes { count, weight: full_member.weight, zone })
 }
 
-/// A member keeps the zone with which it joined, also if it restarts elsewhere. Without the setting, its location is unknown.
+/// Finds a member whose settings name another zone than the topology does. The topology keeps the zone with which a
+/// member joined, even if the member restarts elsewhere.
 fn outside_its_zone(topology: &Topology, info: &NodeInfo) -> Option<Problem> {
-    let member = topology.member(info.id).filter(|member| member.role == Role::Normal)?;
+    let member = topology.member(info.id)?;
+    if member.role != Role::Normal {
+        return None;
+    }
+
+    // If the settings name no zone, the member's location is unknown.
     let placed = zone_within(&member.zone);
     let actual = zone_within(&info.zone);
-    (actual != placed && actual != UNSET_ZONE).then(|| Problem::OutsideItsZone {
-        member: member.name.clone(),
-        actual: actual.into(),
-        placed: placed.into(),
-    })
+    if actual == placed || actual == UNSET_ZONE {
+        return None;
+    }
+
+    Some(Problem::OutsideItsZone { member: member.name.clone(), actual: actual.into(), placed: placed.into() })
 }
 
+/// The members of a region that are neither leaving nor lost.
 fn staying_members(topology: &Topology, region: Option<&str>) -> Vec<Member> {
     let staying = topology.members().iter().filter(|member| member.role == Role::Normal && member.region() == region);
     staying.map(|member| Member { id: member.id, zone: member.zone.clone(), weight: member.weight }).collect()

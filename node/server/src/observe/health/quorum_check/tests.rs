@@ -11,14 +11,14 @@ use crate::observe::health::tests::view;
 const LOCAL: ConsistencyLevel = ConsistencyLevel::LocalQuorum;
 const QUORUM: ConsistencyLevel = ConsistencyLevel::Quorum;
 
-fn own(name: &str, n: u8, level: ConsistencyLevel) -> Group {
+fn own(name: &str, n: u8, level: ConsistencyLevel) -> QuorumGroup {
     let n = ReplicationFactor::new(n).unwrap().into();
     let quorums = Quorums { n, r: level, w: level, is_sloppy: false, is_linearizable: false };
-    Group { quorums, has_defaults: false, is_used: true, names: vec![name.into()] }
+    QuorumGroup { quorums, has_defaults: false, is_used: true, names: vec![name.into()] }
 }
 
-pub(in crate::observe::health) fn defaults(n: u8) -> Group {
-    Group { has_defaults: true, ..own("", n, QUORUM) }
+pub(in crate::observe::health) fn defaults(n: u8) -> QuorumGroup {
+    QuorumGroup { has_defaults: true, ..own("", n, QUORUM) }
 }
 
 /// The members 1 to 3 are in `eu`, 4 to 6 in `us`, and 7 is in `za`.
@@ -31,9 +31,13 @@ pub(in crate::observe::health) fn regions(this: u128, members: u8, down: &[u128]
 }
 
 /// The problems, whether the cluster is unavailable, and the partitions that are whole and below their quorum.
-fn evaluated(view: &View, findings: &BTreeMap<NodeId, Findings>, groups: &[Group]) -> (Vec<String>, bool, [u32; 2]) {
-    let links = Links::of(view, findings);
-    let presence = Presence::new(view, Some(findings), &links, |_| false);
+fn evaluated(
+    view: &View,
+    findings: &BTreeMap<NodeId, Findings>,
+    groups: &[QuorumGroup],
+) -> (Vec<String>, bool, [u32; 2]) {
+    let links = RegionLinks::of(view, findings);
+    let presence = UsableMembers::new(view, findings, &links, |_| false);
     let (assessment, Partitions { all_owners, below_quorum, .. }) =
         (presence.evaluate(groups), presence.partitions(groups));
     let problems =
@@ -90,10 +94,10 @@ fn every_kind_of_bucket_needs_enough_disks() {
         (linearizable(5), 5, &[], 2),
     ] {
         let view = view(members, members as u8, down);
-        let group = Group { quorums, ..own("b", 3, QUORUM) };
+        let group = QuorumGroup { quorums, ..own("b", 3, QUORUM) };
         let shortage = |count| {
-            let (findings, links) = (full(&Vec::from_iter(1..=count)), Links::default());
-            match Presence::new(&view, Some(&findings), &links, |_| false).shortfall(&group) {
+            let (findings, links) = (full(&Vec::from_iter(1..=count)), RegionLinks::default());
+            match UsableMembers::new(&view, &findings, &links, |_| false).worst_shortage(&group) {
                 Some(Problem::NoQuorum { shortage, .. }) => Some(shortage),
                 _ => None,
             }
@@ -104,7 +108,7 @@ fn every_kind_of_bucket_needs_enough_disks() {
 
 #[test]
 fn a_sloppy_write_fails_without_fallbacks() {
-    let group = Group { quorums: Quorums { is_sloppy: true, ..defaults(3).quorums }, ..own("b", 3, QUORUM) };
+    let group = QuorumGroup { quorums: Quorums { is_sloppy: true, ..defaults(3).quorums }, ..own("b", 3, QUORUM) };
     let (problems, ..) = evaluated(&view(3, 3, &[2, 3]), &BTreeMap::new(), &[group]);
     assert_eq!(problems, ["16 of 16 partitions of bucket b cannot be written"]);
 }
@@ -124,7 +128,7 @@ fn replicas_beyond_the_default_n_are_missed_by_their_buckets() {
 
 #[test]
 fn unused_defaults_do_not_fail() {
-    let (none, unused) = (BTreeMap::new(), |n| Group { is_used: false, ..defaults(n) });
+    let (none, unused) = (BTreeMap::new(), |n| QuorumGroup { is_used: false, ..defaults(n) });
     for (view, n) in [(regions(1, 6, &[4, 5, 6]), 6), (regions(4, 6, &[1, 2, 3]), 3)] {
         assert_eq!(evaluated(&view, &none, &[unused(n), own("carts", 6, LOCAL)]), (vec![], false, [0, 0]));
         for groups in [[defaults(n), own("carts", 6, LOCAL)], [unused(n), own("carts", 6, QUORUM)]] {

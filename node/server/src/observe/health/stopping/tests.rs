@@ -25,7 +25,7 @@ fn survey(view: &View) -> Survey {
 }
 
 fn first_waits(view: &View, survey: &Survey, bucket: Quorums) -> Option<String> {
-    Stop::new(view, survey, NodeId(1)).with_backlogs().reason_to_wait(&[bucket])
+    StopScenario::new(view, survey, NodeId(1)).with_backlogs().reason_to_wait(&[bucket])
 }
 
 #[test]
@@ -110,7 +110,8 @@ fn most_stopped(is_drained: fn(&Step) -> bool) -> usize {
     let decide = |member: usize, flags: &[bool]| {
         let mut survey = survey(&view);
         survey.reports.values_mut().zip(flags).for_each(|(report, flag)| report.is_drained = *flag);
-        let reason = Stop::new(&view, &survey, NodeId(member as u128 + 1)).reason_to_wait(&[bucket(3, Majority)]);
+        let reason =
+            StopScenario::new(&view, &survey, NodeId(member as u128 + 1)).reason_to_wait(&[bucket(3, Majority)]);
         if reason.is_some() { Step::Serving } else { Step::Stopped }
     };
     let mut seen = BTreeSet::new();
