@@ -1,7 +1,14 @@
-//! Estimates whether the members have room for a move (docs/decisions/0107-room-for-moves.md).
+//! Estimates whether the members' disks have room for a move of data (docs/decisions/0107-room-for-moves.md).
 //!
-//! Plans, the commands that move data, the autoscaler and the status all use this estimate. It can be wrong, so each store
-//! also limits its copies itself.
+//! Data moves when the members change, or when buckets get another N. Plans, the commands that move data, the
+//! autoscaler and the status all ask the [`Forecaster`] about such a [`Proposal`]. It works in three steps:
+//!
+//! 1. It asks the members how much data they have, and how much *room*: the bytes that copies may add to the disk
+//!    before they take the space that is kept for clients.
+//! 2. If buckets differ in their N, it counts their sizes, to know how the data is divided among them.
+//! 3. It compares the present layout with the final one (`forecast/growth.rs`), with the proposal and without it.
+//!
+//! The estimate can be wrong, so each store also limits its copies itself.
 
 mod growth;
 mod own;
@@ -32,48 +39,50 @@ use crate::observe::health::is_serving;
 use crate::problem::{DoesNotFit, MissingSpace};
 use crate::time::Clock;
 pub use growth::Growth;
-use growth::{BucketClass, Estimate};
+use growth::{BucketClass, PartitionSizes};
 
-/// About what a key takes beside its value.
+/// The approximate space that a key takes in addition to its value.
 const KEY_BYTES: u64 = 64;
-/// The weight of buckets of which nothing is counted. It is above 0, so that such buckets share the disks evenly.
+/// The relative size of buckets for which no data was counted. It is above 0, so that such buckets share the data on
+/// the disks evenly.
 const EMPTY_WEIGHT: f64 = 1e-6;
-/// How long checks that repeat all the time reuse a count of the buckets. They need only its proportions.
+/// How long the periodic checks reuse a count of the buckets' sizes. They need only the proportions.
 const COUNT_REUSED_FOR: Duration = Duration::from_secs(300);
 
 /// Whether a change is refused if its data does not fit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpaceCheck {
-    /// It is refused.
+    /// The change is refused.
     Enforce,
-    /// It begins, and its copies wait for room.
+    /// The change begins, and its copies wait for room.
     Ignore,
 }
 
-/// Something that would move data.
+/// A change that would move data.
 #[derive(Clone, Debug, Default)]
 pub struct Proposal {
     /// Changes of the members.
     pub changes: Vec<Change>,
-    /// Another N.
+    /// A change of N.
     pub resize: Option<Resize>,
 }
 
-/// Buckets get another N.
+/// The buckets that get another N.
 #[derive(Clone, Debug)]
 pub enum Resize {
     /// The bucket with this name.
     Bucket(String, ReplicationFactor),
-    /// All that follow the defaults.
+    /// All buckets that follow the defaults.
     Defaults(Defaults),
 }
 
 impl Proposal {
-    /// Changes of the members only.
+    /// A proposal that changes only the members.
     pub fn of_members(changes: Vec<Change>) -> Self {
         Self { changes, resize: None }
     }
 
+    /// The N that a bucket would have with this proposal.
     fn n_of(&self, name: &str, bucket: &Bucket) -> ReplicationFactor {
         match &self.resize {
             Some(Resize::Bucket(resized, n)) if resized == name => *n,
@@ -83,12 +92,12 @@ impl Proposal {
     }
 }
 
-/// How old the count of the buckets may be.
+/// How old the count of the buckets' sizes may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Count {
-    /// For a command, whose bucket may just have been loaded.
+    /// The buckets are counted now. A command needs this, because its bucket may just have been loaded.
     Fresh,
-    /// For a check that repeats.
+    /// A count from the last few minutes is reused. That is enough for a periodic check.
     Recent,
 }
 
@@ -96,19 +105,30 @@ pub(crate) enum Count {
 #[derive(Debug, Default)]
 pub(crate) struct Forecast {
     pub(crate) members: BTreeMap<NodeId, Growth>,
-    /// The members that would lack more room than without the proposal. So a stalled move prevents no change that helps.
+    /// The members that would lack more room with the proposal than without it. Only they cause a refusal, so a move
+    /// that has stalled does not prevent a change that helps.
     worse_off: BTreeSet<NodeId>,
 }
 
 impl Forecast {
+    /// Refuses the proposal if it leaves any member worse off.
     pub(crate) fn check(&self, view: &View) -> Result<(), DoesNotFit> {
-        let missing =
-            |node: &NodeId| MissingSpace { member: name_of(view, *node), bytes: self.members[node].missing_bytes };
-        let mut members = Vec::from_iter(self.worse_off.iter().map(missing));
-        members.sort_by(|one, other| one.member.cmp(&other.member));
-
-        if members.is_empty() { Ok(()) } else { Err(DoesNotFit(members)) }
+        let mut shortfalls = Vec::new();
+        for node in &self.worse_off {
+            shortfalls.push(MissingSpace { member: name_of(view, *node), bytes: self.members[node].missing_bytes });
+        }
+        refuse_if_any(shortfalls)
     }
+}
+
+/// Fails if any member lacks room. The error lists those members, sorted by name.
+fn refuse_if_any(mut shortfalls: Vec<MissingSpace>) -> Result<(), DoesNotFit> {
+    if shortfalls.is_empty() {
+        return Ok(());
+    }
+
+    shortfalls.sort_by(|one, other| one.member.cmp(&other.member));
+    Err(DoesNotFit(shortfalls))
 }
 
 /// The size of the keys and values of each bucket, before compression.
@@ -125,10 +145,12 @@ pub(crate) struct ForecasterParts {
     pub(crate) clock: Clock,
 }
 
-/// Makes the estimates. Each node has one.
+/// Estimates the room that moves need. Each node has one forecaster.
 pub(crate) struct Forecaster {
     parts: ForecasterParts,
+    /// The last count of the buckets' sizes, and when it began.
     last_count: Mutex<Option<(Now, BucketBytes)>>,
+    /// The last estimate of the room that this node itself lacks.
     outlook: Mutex<own::Outlook>,
 }
 
@@ -144,11 +166,9 @@ impl Forecaster {
             return Ok(());
         }
 
-        // No move gives a member more than all data. That spares small clusters the count of their buckets.
+        // This shortcut spares a cluster with little data the count of its buckets.
         let disks = self.disks(view).await;
-        let all_bytes: u64 = disks.values().map(|disk| disk.data_bytes).sum();
-        let mut rooms = disks.values().filter_map(|disk| disk.room_bytes);
-        if rooms.all(|room| u64::try_from(room).is_ok_and(|room| room / 2 >= all_bytes)) {
+        if have_room_for_any_move(&disks) {
             return Ok(());
         }
 
@@ -162,28 +182,31 @@ impl Forecaster {
             return Ok(());
         }
 
-        let mut members = Vec::new();
+        let mut shortfalls = Vec::new();
         for (node, disk) in self.disks(view).await {
             let Some(room_bytes) = disk.room_bytes else { continue };
-            let needed = (bytes as f64 * share_of(view, node, n)) as u64;
-            let missing = needed.saturating_sub(u64::try_from(room_bytes).unwrap_or(0));
-            if missing > 0 {
-                members.push(MissingSpace { member: name_of(view, node), bytes: missing });
+
+            // The room is negative on a disk that is beyond the limit for copies.
+            let room_bytes = u64::try_from(room_bytes).unwrap_or(0);
+            let needed_bytes = (bytes as f64 * share_of(view, node, n)) as u64;
+            if needed_bytes > room_bytes {
+                shortfalls.push(MissingSpace { member: name_of(view, node), bytes: needed_bytes - room_bytes });
             }
         }
-        members.sort_by(|one, other| one.member.cmp(&other.member));
 
-        if members.is_empty() { Ok(()) } else { Err(DoesNotFit(members)) }
+        refuse_if_any(shortfalls)
     }
 
-    /// About what one replica of each key of a bucket takes, before compression.
+    /// The approximate size of a bucket before compression, counting one replica of each key.
     pub(crate) async fn bytes_of(&self, bucket: &str) -> u64 {
-        self.bucket_bytes(Count::Fresh).await.get(bucket).copied().unwrap_or(0)
+        let sizes = self.bucket_bytes(Count::Fresh).await;
+        sizes.get(bucket).copied().unwrap_or(0)
     }
 
     /// Estimates what each member would get, give up and lack.
     pub(crate) async fn forecast(&self, view: &Arc<View>, proposal: Proposal, count: Count) -> Forecast {
-        self.estimate(view, self.disks(view).await, proposal, count).await
+        let disks = self.disks(view).await;
+        self.estimate(view, disks, proposal, count).await
     }
 
     async fn estimate(
@@ -197,24 +220,15 @@ impl Forecaster {
         let requested = self.parts.membership.requested_changes().await;
         let view = view.clone();
 
-        // The layout of a large cluster takes too long for a worker.
+        // Computing the layout of a large cluster takes too long for a worker thread.
         let estimated = spawn_blocking(move || {
-            let estimate = Estimate::new(view.topology(), disks, weights);
-            let before = estimate.growth(&requested, |class| class.requested);
-
-            let mut changes = requested;
-            changes.retain(|earlier| !proposal.changes.iter().any(|change| change.supersedes(earlier)));
-            changes.extend(proposal.changes);
-            let members = estimate.growth(&changes, |class| class.proposed);
-
-            let missing_before = |node| before.get(node).map_or(0, |growth: &Growth| growth.missing_bytes);
-            let worse_off = members.iter().filter(|(node, growth)| growth.missing_bytes > missing_before(*node));
-            Forecast { worse_off: worse_off.map(|(node, _)| *node).collect(), members }
+            let sizes = PartitionSizes::new(view.topology(), disks, weights);
+            compare(&sizes, requested, proposal.changes)
         });
         estimated.await.expect("invariant: the estimate does not panic and is not cancelled")
     }
 
-    /// This node's answer to [`Question::DiskSpace`].
+    /// This node's response to [`Question::DiskSpace`].
     pub(crate) fn own_disk(&self) -> DiskSpace {
         let engine = self.parts.store.status().engine;
         DiskSpace {
@@ -224,29 +238,34 @@ impl Forecaster {
         }
     }
 
-    /// The disks of the members that serve. What is known of one that is down may be days old, so it is left out.
+    /// The disks of the members that serve. A member that is down is left out, because its figures may be days old.
     async fn disks(&self, view: &View) -> BTreeMap<NodeId, DiskSpace> {
         let infos = self.parts.membership.now().members.clone();
         let others = infos.iter().filter(|info| info.id != view.this() && is_serving(view, info.id));
-        let asked = self.parts.peers.ask_each(others.clone().map(|info| info.id), |peers, node| async move {
-            Some((node, decode(&peers.send::<OverviewMessage>(node, &Question::DiskSpace).await?)?))
+
+        let requests = self.parts.peers.ask_each(others.clone().map(|info| info.id), |peers, node| async move {
+            let response = peers.send::<OverviewMessage>(node, &Question::DiskSpace).await?;
+            Some((node, decode(&response)?))
         });
 
+        // The figures from gossip remain only for the members that do not respond.
         let mut disks = BTreeMap::from_iter(others.filter_map(|info| Some((info.id, gossiped_disk(info)?))));
-        disks.extend(asked.join_all().await.into_iter().flatten());
+        disks.extend(requests.join_all().await.into_iter().flatten());
         disks.insert(view.this(), self.own_disk());
         disks
     }
 
-    /// How the data is divided among the classes of buckets.
+    /// The relative size of each class of buckets.
     async fn weights(&self, view: &View, proposal: &Proposal, count: Count) -> BTreeMap<BucketClass, f64> {
         let buckets = &self.parts.buckets;
         let factors = buckets.in_force();
         let mut weights = BTreeMap::from_iter(factors.iter().map(|n| (BucketClass::unchanged(*n), EMPTY_WEIGHT)));
 
-        let mut wanted = buckets.all().into_iter().map(|(_, bucket)| bucket.n).chain([buckets.defaults().n]);
-        let are_all_alike = factors.len() == 1 && proposal.resize.is_none() && wanted.all(|n| factors.contains(&n));
-        if are_all_alike {
+        // If all buckets have the same N and keep it, one class has all the data, and nothing has to be counted.
+        let mut requested_factors = Vec::from_iter(buckets.all().into_iter().map(|(_, bucket)| bucket.n));
+        requested_factors.push(buckets.defaults().n);
+        let does_any_n_change = proposal.resize.is_some() || requested_factors.iter().any(|n| !factors.contains(n));
+        if factors.len() == 1 && !does_any_n_change {
             return weights;
         }
 
@@ -259,34 +278,73 @@ impl Forecaster {
         weights
     }
 
+    /// Counts the size of each bucket in the whole cluster, or reuses the last count if `count` allows it.
     async fn bucket_bytes(&self, count: Count) -> BucketBytes {
         let now = self.parts.clock.now();
         let last = self.last_count.lock().clone();
-        if let Some((at, bytes)) = last
+        if let Some((counted_at, bytes)) = last
             && count == Count::Recent
-            && now < at + COUNT_REUSED_FOR
+            && now < counted_at + COUNT_REUSED_FOR
         {
             return bytes;
         }
 
-        let counted = self.parts.usage.of_cluster().await.into_iter().flat_map(|usage| usage.buckets);
-        let bytes = counted.map(|(name, held)| (name, held.stored.max(held.bytes + held.keys * KEY_BYTES)));
-        let bytes: BucketBytes = Arc::new(bytes.collect());
-        *self.last_count.lock() = Some((now, bytes.clone()));
-        bytes
+        let mut sizes = BTreeMap::new();
+        if let Some(cluster_usage) = self.parts.usage.of_cluster().await {
+            for (name, usage) in cluster_usage.buckets {
+                let keys_and_values = usage.bytes + usage.keys * KEY_BYTES;
+                sizes.insert(name, usage.stored.max(keys_and_values));
+            }
+        }
+
+        let sizes = Arc::new(sizes);
+        *self.last_count.lock() = Some((now, sizes.clone()));
+        sizes
     }
 }
 
-/// The part of a bucket's keys of which a member is a replica. The table may not have this many replicas yet, so it is at least
-/// an even share.
-fn share_of(view: &View, node: NodeId, n: ReplicationFactor) -> f64 {
-    let owned = view.partitions().all().filter(|partition| view.placement_of(*partition, n).takes_writes(node));
-    let present = owned.count() as f64 / f64::from(view.partitions().get());
-    let even = f64::from(n.get()) / view.topology().members().len() as f64;
-    present.max(even.min(1.0))
+/// Whether every disk of known size has room for twice the data of the whole cluster. No move gives a member more than
+/// all the data, so any move then fits.
+fn have_room_for_any_move(disks: &BTreeMap<NodeId, DiskSpace>) -> bool {
+    let all_bytes: u64 = disks.values().map(|disk| disk.data_bytes).sum();
+    let mut rooms = disks.values().filter_map(|disk| disk.room_bytes);
+    rooms.all(|room| u64::try_from(room).is_ok_and(|room| room / 2 >= all_bytes))
 }
 
-/// The disk of a member that does not answer, or runs a release up to 0.5.0. `None` if it has not reported it yet.
+/// Estimates the growth of the disks twice: with only the changes that were already `requested`, and with the
+/// `proposed` changes on top.
+fn compare(sizes: &PartitionSizes<'_>, requested: Vec<Change>, proposed: Vec<Change>) -> Forecast {
+    let without_proposal = sizes.growth(&requested, |class| class.requested);
+
+    let mut changes = requested;
+    changes.retain(|earlier| !proposed.iter().any(|change| change.supersedes(earlier)));
+    changes.extend(proposed);
+    let with_proposal = sizes.growth(&changes, |class| class.proposed);
+
+    let mut worse_off = BTreeSet::new();
+    for (node, growth) in &with_proposal {
+        let missing_anyway = without_proposal.get(node).map_or(0, |growth| growth.missing_bytes);
+        if growth.missing_bytes > missing_anyway {
+            worse_off.insert(*node);
+        }
+    }
+
+    Forecast { members: with_proposal, worse_off }
+}
+
+/// The fraction of the keys for which a member is a replica, in a bucket with this N.
+fn share_of(view: &View, node: NodeId, n: ReplicationFactor) -> f64 {
+    let own_partitions =
+        view.partitions().all().filter(|partition| view.placement_of(*partition, n).takes_writes(node));
+    let present_share = own_partitions.count() as f64 / f64::from(view.partitions().get());
+
+    // The layout may not have this many replicas for each partition yet, so at least an even share is assumed.
+    let even_share = f64::from(n.get()) / view.topology().members().len() as f64;
+    present_share.max(even_share.min(1.0))
+}
+
+/// Estimates a member's disk from the figures that it gossips, with the default settings. This is for a member that
+/// does not respond, or runs a release up to 0.5.0. `None` if it has not gossiped its figures yet.
 fn gossiped_disk(info: &NodeInfo) -> Option<DiskSpace> {
     let NodeInfo { disk_used_bytes, disk_available_bytes, .. } = *info;
     if disk_used_bytes == 0 && disk_available_bytes == 0 {

@@ -1,7 +1,17 @@
-//! What all members do, for the console and `rondo top` (docs/decisions/0044-the-console.md). Each node keeps samples of
-//! its counters. The node that a client asks collects a report from every member.
+//! Shows what all members are doing, for the console and `rondo top` (docs/decisions/0044-the-console.md).
+//!
+//! There are two sides, and every node has both:
+//!
+//! - The [`Reporter`] speaks for this node. It samples the node's counters every second, and responds when another node
+//!   sends it a [`Question`], which is the type of all requests between the two sides.
+//! - The [`Overview`] runs on the node that a client has asked. It sends a request to every member, adds this node's
+//!   own result, and combines them. A member that does not respond within a second is left out.
+//!
+//! The submodules add further subjects to both sides, such as health checks, drains and the copies of a key.
 
 mod checks;
+mod collection;
+mod copies;
 mod drain;
 mod history;
 mod lag;
@@ -20,16 +30,16 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rondo_api::backup::{decode, encode};
 use rondo_api::nodes::{NodePoint, Nodes, Point};
-use rondo_api::reports::{BoundedCopy, KeyCopy, NodeReport, PeerReport, Question, RequestCounts, Seen, Vitals};
+use rondo_api::reports::{NodeReport, PeerReport, Question, RequestCounts, Seen, Vitals};
 use rondo_coordinator::Now;
 use rondo_gossip::health::Totals;
 use rondo_host::spawn_blocking;
 use rondo_ring::topology::Role;
-use rondo_ring::{ClusterVersion, Epoch, Liveness, NodeId, View};
+use rondo_ring::{ClusterVersion, Liveness, NodeId, View};
 use rondo_storage::Key;
-use rondo_storage::store::{Store, Stored};
+use rondo_storage::store::Store;
 use serde::de::DeserializeOwned;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use crate::background::anti_entropy::AntiEntropy;
@@ -38,7 +48,6 @@ use crate::background::regions::RegionWatch;
 use crate::background::stability::StabilityDriver;
 use crate::background::usage::UsageCounter;
 use crate::base::events::EventLog;
-use crate::base::panics::vital;
 use crate::base::workers::Worker;
 use crate::catalogue::access::AccessTokens;
 use crate::control::PeerControl;
@@ -52,24 +61,22 @@ use crate::request::drive::Driver;
 use crate::request::local_store::LocalStore;
 use crate::request::transaction::Transactions;
 use crate::time::Clock;
+use copies::{INSPECTIONS_MAX, read_copy};
+use history::History;
 use samples::{Sample, Samples};
 pub(crate) use tally::Tally;
 
-/// Time between two samples.
+/// The time between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the reports are reused. So many open consoles cost no more than one.
+/// How long the members' reports are reused, so that many open consoles cost no more than one.
 const REUSE_FOR: Duration = Duration::from_millis(500);
-/// Maximum number of keys whose copies are collected at the same time. Each copy may have several MiB.
-const INSPECTIONS_MAX: usize = 4;
-/// How long a further one waits for its turn.
-const INSPECTION_PATIENCE: Duration = Duration::from_secs(3);
 
-/// Reads the numbers of client requests since the start.
+/// Reads the numbers of client requests since the process started.
 pub type ClientRequests = Box<dyn Fn() -> RequestCounts + Send + Sync>;
 
 /// The components that a [`Reporter`] needs.
 pub(crate) struct ReporterParts {
-    /// Id of this node.
+    /// The ID of this node.
     pub(crate) node: NodeId,
     /// The monotonic clock.
     pub(crate) clock: Clock,
@@ -79,23 +86,23 @@ pub(crate) struct ReporterParts {
     pub(crate) membership: Membership,
     /// Knows with which nodes this one is in sync.
     pub(crate) anti_entropy: Arc<AntiEntropy>,
-    /// Knows the round of reaping.
+    /// Knows when the current round of reaping began.
     pub(crate) stability: Arc<StabilityDriver>,
-    /// Knows what this node copies and removes.
+    /// Knows which partitions this node copies and removes.
     pub(crate) transfers: Arc<TransferTable>,
-    /// Knows of a running backup.
+    /// Knows whether a backup is running.
     pub(crate) backups: Arc<Backups>,
-    /// Knows the large groups.
+    /// Knows which groups of keys are large.
     pub(crate) usage: Arc<UsageCounter>,
-    /// Knows whether moves fit.
+    /// Knows whether the disk has room for moves.
     pub(crate) forecaster: Arc<Forecaster>,
     /// Knows which access tokens expire.
     pub(crate) tokens: Arc<AccessTokens>,
     /// Knows which intents are stuck.
     pub(crate) transactions: Arc<Transactions>,
-    /// Knows which regions answer.
+    /// Knows which regions respond.
     pub(crate) regions: Arc<RegionWatch>,
-    /// Knows the round trips to the other nodes.
+    /// Sends requests to the other nodes, and knows the round-trip times.
     pub(crate) peers: Arc<PeerControl>,
     /// The event history.
     pub(crate) history: EventLog,
@@ -103,22 +110,25 @@ pub(crate) struct ReporterParts {
     pub(crate) requests: ClientRequests,
 }
 
-/// Says how this node is. Each node has one reporter.
+/// Reports on the state and activity of this node. Each node has one reporter.
 pub(crate) struct Reporter {
     parts: ReporterParts,
     /// One tally for each worker.
     tallies: Mutex<Vec<Arc<Tally>>>,
+    /// The counters of the last few seconds.
     samples: Mutex<Samples>,
-    history: Mutex<history::History>,
+    /// The counters of the last hour.
+    history: Mutex<History>,
     /// The last reports of all members, and when they were complete. Locked while new ones are collected.
     collected: tokio::sync::Mutex<Option<(Now, Arc<Reports>)>>,
+    /// Limits the number of keys whose copies are collected at the same time.
     inspections: Semaphore,
     checks: checks::Checks,
     machines: machines::Machines,
     writers: writers::Writers,
 }
 
-/// The reports of the members that have answered.
+/// The reports of the members that have responded.
 type Reports = BTreeMap<NodeId, NodeReport>;
 
 impl Reporter {
@@ -141,39 +151,54 @@ impl Reporter {
         &self.parts.regions
     }
 
-    /// A tally in which one worker counts the operations of its clients.
+    /// Creates a tally in which one worker counts the operations of its clients.
     pub(crate) fn tally(&self) -> Arc<Tally> {
         let tally = Arc::<Tally>::default();
         self.tallies.lock().push(tally.clone());
         tally
     }
 
-    /// Takes samples for as long as the process lives.
+    /// Takes a sample every second, for as long as the process lives.
     pub(crate) async fn run(self: Arc<Self>, worker: Worker) {
         loop {
-            self.parts.usage.survey_if_due();
-            self.parts.forecaster.look_ahead();
-            if self.parts.store.is_full() || self.parts.membership.now().members.iter().any(is_almost_full) {
-                self.parts.usage.find_largest_if_due();
-            }
-            let reporter = self.clone();
+            self.start_due_surveys();
+
             // The status of the store may wait for a slow disk, which must not block the control thread.
+            let reporter = self.clone();
             if let Ok(sample) = worker.work(spawn_blocking(move || reporter.sample())).await {
-                self.history.lock().push(
-                    self.parts.store.clock().now_us() / 1_000_000,
-                    &sample.requests,
-                    sample.vitals,
-                );
+                self.history.lock().push(self.unix_seconds(), &sample.requests, sample.vitals);
                 self.samples.lock().push(sample);
             }
+
             tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
     }
 
+    /// Starts the background work whose results the checks and the status read later.
+    fn start_due_surveys(&self) {
+        self.parts.usage.survey_if_due();
+        self.parts.forecaster.look_ahead();
+
+        // The advice for a full disk names the largest buckets.
+        if self.parts.store.is_full() || self.parts.membership.now().members.iter().any(is_almost_full) {
+            self.parts.usage.find_largest_if_due();
+        }
+    }
+
+    /// The time on the wall clock, in seconds since 1970.
+    fn unix_seconds(&self) -> u64 {
+        self.parts.store.clock().now_us() / 1_000_000
+    }
+
     fn sample(&self) -> Sample {
+        // The result is not needed here, but the checks have to run every second to notice work that stands still.
         self.findings();
-        self.view().inspect(|view| self.writers.observe(&self.parts.store, view));
-        let (store, repair) = (self.parts.store.status(), self.parts.anti_entropy.status());
+        self.remember_writers();
+
+        let store = self.parts.store.status();
+        let repair = self.parts.anti_entropy.status();
+
+        // The health monitor cannot read these counters itself, because that may wait for a slow disk.
         let totals = Totals {
             at: self.parts.clock.now(),
             paused: self.parts.membership.health.total_pause(),
@@ -199,8 +224,8 @@ impl Reporter {
             memory_bytes: rondo_metrics::resident_bytes(),
             hints: store.hints,
             untrusted: store.untrusted_partitions as u64,
-            pairs: repair.peers.len() as u64,
-            pairs_apart: repair.peers.iter().filter(|(_, pair)| !pair.in_sync).count() as u64,
+            repair_peers: repair.peers.len() as u64,
+            repair_peers_out_of_sync: repair.peers.iter().filter(|(_, peer)| !peer.in_sync).count() as u64,
             keys_repaired: repair.keys_repaired,
             rows_reaped: store.reaped_total,
         }
@@ -209,50 +234,60 @@ impl Reporter {
     fn report(&self) -> NodeReport {
         let (reaping_age, reaping_interval) = self.parts.stability.round();
         let sampled = self.samples.lock().report();
+
         NodeReport {
             uptime: self.parts.clock.now(),
             is_drained: self.parts.membership.drain.is_drained(),
             reaping_age,
             reaping_interval,
             backup: self.parts.backups.share(),
-            peers: self.view().map(|view| self.peers(&view)).unwrap_or_default(),
+            peers: self.peer_reports(),
             ..sampled
         }
     }
 
+    /// `None` until this node serves requests.
     fn view(&self) -> Option<Arc<View>> {
         self.parts.membership.now().view.clone()
     }
 
-    fn peers(&self, view: &View) -> Vec<PeerReport> {
-        let peer = |node: NodeId| PeerReport {
-            node: node.0,
-            seen: match view.liveness(node) {
+    /// What this node knows about each other member.
+    fn peer_reports(&self) -> Vec<PeerReport> {
+        let Some(view) = self.view() else { return Vec::new() };
+
+        let mut reports = Vec::new();
+        for node in others(&view) {
+            let seen = match view.liveness(node) {
                 Liveness::Up => Seen::Up,
                 Liveness::Suspect => Seen::Suspect,
                 Liveness::Down => Seen::Down,
-            },
-            round_trip_us: self.parts.peers.round_trip_us(node),
-        };
-        others(view).map(peer).collect()
+            };
+            reports.push(PeerReport { node: node.0, seen, round_trip_us: self.parts.peers.round_trip_us(node) });
+        }
+        reports
     }
 
-    /// Answers a question of another node. The answer is empty if this node cannot give one.
+    /// Responds to a request from another node. The response is empty if this node cannot give one.
     pub(crate) async fn answer(&self, local: &LocalStore, question: Question) -> Vec<u8> {
         match question {
             Question::Report => encode(&self.report()),
             Question::Hot => encode(&self.samples.lock().hottest()),
             Question::History => encode(&self.history.lock().steps()),
             Question::Vitals => encode(&self.history.lock().vitals()),
-            // A node that is starting has not judged its disk yet. With an answer it would count as a sound replica.
+
+            // A node that is starting has not checked its disk yet. If it responded, it would count as a sound replica.
             Question::Checks | Question::Problems if self.view().is_none() => Vec::new(),
             Question::Checks => encode(&self.findings().worded()),
             Question::Problems => encode(&self.findings().report()),
+
             Question::Machine => encode(&self.machines.own()),
             Question::Writers(instances) => encode(&self.known_writers(&instances)),
             Question::Lags => encode(&self.lags()),
             Question::Holdings => encode(&self.parts.regions.holdings(self.parts.node)),
             Question::Reach => encode(&self.reach()),
+            Question::Backlogs => encode(&self.parts.anti_entropy.backlog_report()),
+            Question::DiskSpace => encode(&self.parts.forecaster.own_disk()),
+
             Question::Copy(row) => match Key::from_row(row) {
                 Ok(key) => encode(&read_copy(local, key).await),
                 Err(_) => Vec::new(),
@@ -261,13 +296,12 @@ impl Reporter {
                 Ok(key) => encode(&read_copy(local, key).await.map(|copy| copy.bounded(bytes_max))),
                 Err(_) => Vec::new(),
             },
+
             Question::Drain(drain) => {
                 self.on_drain(&drain);
                 encode(&true)
             }
             Question::ProvisionalDrain(is_drained) => encode(&self.on_provisional_drain(is_drained)),
-            Question::Backlogs => encode(&self.parts.anti_entropy.backlog_report()),
-            Question::DiskSpace => encode(&self.parts.forecaster.own_disk()),
         }
     }
 }
@@ -278,67 +312,64 @@ fn others(view: &View) -> impl Iterator<Item = NodeId> {
     members.map(|member| member.id).filter(|node| *node != view.this())
 }
 
-/// Reads what this disk holds of a key. `None` if the disk is too slow.
-async fn read_copy(local: &LocalStore, key: Key) -> Option<KeyCopy> {
-    let ((own_sender, own), (hints_sender, hints)) = (oneshot::channel(), oneshot::channel());
-    // The receivers are gone if the request was cancelled.
-    local.read(key.clone(), Epoch::ANY, move |read| drop(own_sender.send(read)));
-    local.read_hints(key, move |read| drop(hints_sender.send(read)));
-    let (own, hints) = (own.await.ok()?.ok()?, hints.await.ok()?.ok()?);
-    let is_damaged = [&own, &hints.stored].into_iter().any(|stored| matches!(stored, Stored::Unknown(_)));
-    let envelope = |stored| match stored {
-        Stored::Found(envelope) => Some(envelope),
-        Stored::Unknown(envelope) => envelope,
-        Stored::Missing => None,
-    };
-    let hint_for = hints.targets.first().map(|node| node.0);
-    Some(KeyCopy { envelope: envelope(own).or(envelope(hints.stored)), hint_for, is_damaged })
-}
-
-/// Asks the members how they are, and what they hold of a key.
+/// Collects information from all members: their state, their activity, and their copies of a key.
 pub struct Overview<'a> {
     pub(crate) reporter: &'a Reporter,
     pub(crate) driver: &'a Driver,
 }
 
 impl Overview<'_> {
-    /// What all members do that answer within a second. `None` until this node serves requests.
+    /// The activity of all members that respond within a second. `None` until this node serves requests.
     pub async fn nodes(&self, audience: &impl Audience) -> Option<Nodes> {
         let view = self.reporter.view()?;
         let reports = self.reports(&view).await;
         Some(summary::of(&view, &reports, audience))
     }
 
-    /// The requests of the last hour, at the members that answer within a second. During an upgrade, only at this one.
+    /// The client requests of the last hour, added up over the members that respond within a second. Below cluster
+    /// version 7, only this node's requests are included.
     pub async fn history(&self, view: &View) -> Vec<Point> {
-        summary::history(self.steps(view, &Question::History, history::History::steps).await.into_values().flatten())
+        let steps_by_member = self.collect_history(view, &Question::History, History::steps).await;
+        summary::history(steps_by_member.into_values().flatten())
     }
 
-    /// The recent requests and vitals of each member, by its name.
+    /// The recent client requests and vitals of each member, by its name.
     pub async fn node_histories(&self, view: &View) -> BTreeMap<String, Vec<NodePoint>> {
         let (requests, vitals) = tokio::join!(
-            self.steps(view, &Question::History, history::History::steps),
-            self.steps(view, &Question::Vitals, history::History::vitals),
+            self.collect_history(view, &Question::History, History::steps),
+            self.collect_history(view, &Question::Vitals, History::vitals),
         );
         summary::node_histories(view, requests, vitals)
     }
 
-    /// Asks the members for a part of their history. `own` reads that part on this node.
-    async fn steps<T>(&self, view: &View, question: &Question, own: fn(&history::History) -> T) -> BTreeMap<NodeId, T>
+    /// Asks the members for a part of their history. `read_own` reads the same part on this node.
+    async fn collect_history<T>(
+        &self,
+        view: &View,
+        question: &Question,
+        read_own: fn(&History) -> T,
+    ) -> BTreeMap<NodeId, T>
     where
         T: DeserializeOwned + Send + 'static,
     {
-        let asked = others(view).filter(|_| view.cluster_version() >= ClusterVersion::UPGRADES);
-        let mut steps = self.ask(view, asked, question).await;
-        steps.insert(view.this(), own(&self.reporter.history.lock()));
-        steps
+        let mut histories = BTreeMap::new();
+        if view.cluster_version() >= ClusterVersion::UPGRADES {
+            histories = self.ask(view, others(view), question).await;
+        }
+
+        histories.insert(view.this(), read_own(&self.reporter.history.lock()));
+        histories
     }
 
+    /// The reports of all members that respond, including this node. They may be up to [`REUSE_FOR`] old.
     async fn reports(&self, view: &View) -> Arc<Reports> {
         let mut collected = self.reporter.collected.lock().await;
-        if let Some((_, reports)) = collected.as_ref().filter(|(at, _)| self.driver.clock.now() < *at + REUSE_FOR) {
+        if let Some((collected_at, reports)) = &*collected
+            && self.driver.clock.now() < *collected_at + REUSE_FOR
+        {
             return reports.clone();
         }
+
         let (mut reports, mut hot): (Reports, _) = tokio::join!(
             biased;
             self.ask(view, others(view), &Question::Report),
@@ -346,16 +377,24 @@ impl Overview<'_> {
         );
         reports.insert(view.this(), self.reporter.report());
         hot.insert(view.this(), self.reporter.samples.lock().hottest());
-        reports.iter_mut().for_each(|(node, report)| report.hot = hot.remove(node).unwrap_or_default());
-        collected.insert((self.driver.clock.now(), Arc::new(reports))).1.clone()
+
+        // The busiest keys and tokens are not part of a report on the wire, and older releases do not send them.
+        for (node, report) in &mut reports {
+            report.hot = hot.remove(node).unwrap_or_default();
+        }
+
+        let reports = Arc::new(reports);
+        *collected = Some((self.driver.clock.now(), reports.clone()));
+        reports
     }
 
-    /// Asks those of the nodes that are not down. Returns the answers that arrive within a second.
+    /// Sends a request to each of the nodes that is not down. Returns the responses that arrive within a second.
     async fn ask<T>(&self, view: &View, nodes: impl Iterator<Item = NodeId>, question: &Question) -> BTreeMap<NodeId, T>
     where
         T: DeserializeOwned + Send + 'static,
     {
-        self.ask_each(view, nodes, question).join_all().await.into_iter().flatten().collect()
+        let responses = self.ask_each(view, nodes, question).join_all().await;
+        responses.into_iter().flatten().collect()
     }
 
     fn ask_each<T>(
@@ -368,39 +407,14 @@ impl Overview<'_> {
         T: DeserializeOwned + Send + 'static,
     {
         let nodes = nodes.filter(|node| view.liveness(*node) != Liveness::Down);
+
         self.reporter.parts.peers.ask_each(nodes, |peers, node| {
             let question = question.clone();
-            async move { Some((node, decode(&peers.send::<OverviewMessage>(node, &question).await?)?)) }
+            async move {
+                let response = peers.send::<OverviewMessage>(node, &question).await?;
+                Some((node, decode(&response)?))
+            }
         })
-    }
-
-    /// Reads what this node's disk holds of a key. `None` if the disk is too slow.
-    pub async fn own_copy(&self, key: Key) -> Option<KeyCopy> {
-        vital(read_copy(&self.driver.local, key)).await
-    }
-
-    /// What the members hold of a key, as far as they answer within a second. All are asked, because any of them may
-    /// keep a hint. Of a copy above `bytes_max`, only the size is returned. `None` if too many such requests are in progress.
-    pub async fn copies(&self, view: &View, key: &Key, bytes_max: usize) -> Option<BTreeMap<NodeId, BoundedCopy>> {
-        let turn = tokio::time::timeout(INSPECTION_PATIENCE, self.reporter.inspections.acquire());
-        let _permit = turn.await.ok()?.ok()?;
-
-        let reading = async { Some(self.own_copy(key.clone()).await?.bounded(bytes_max)) };
-        let (mut answers, own) = tokio::join!(self.ask_for_copies(view, key, bytes_max), reading);
-        answers.insert(view.this(), own);
-
-        Some(answers.into_iter().filter_map(|(node, copy)| Some((node, copy?))).collect())
-    }
-
-    /// Asks the other members for their copies, in the form that all members of this cluster version know.
-    async fn ask_for_copies(&self, view: &View, key: &Key, bytes_max: usize) -> BTreeMap<NodeId, Option<BoundedCopy>> {
-        let row = key.row().clone();
-        if view.cluster_version() >= ClusterVersion::BOUNDED_COPIES {
-            return self.ask(view, others(view), &Question::BoundedCopy(row, bytes_max)).await;
-        }
-
-        let answers = self.ask::<Option<KeyCopy>>(view, others(view), &Question::Copy(row)).await;
-        answers.into_iter().map(|(node, copy)| (node, copy.map(|copy| copy.bounded(bytes_max)))).collect()
     }
 
     /// Host names of other nodes that do not resolve, each with the reason.

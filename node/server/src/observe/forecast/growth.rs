@@ -1,4 +1,8 @@
-//! How much each disk grows in a move. A hash spreads the keys, so all partitions count as equally large.
+//! Estimates how much each disk grows in a move of data. This is the arithmetic of the forecast, without I/O.
+//!
+//! A hash spreads the keys, so all partitions count as equally large. [`PartitionSizes::new`] derives their size from
+//! the data on the disks. [`PartitionSizes::growth`] then compares the present replicas of each with its final ones,
+//! and adds up what each member receives and gives up.
 
 use std::collections::BTreeMap;
 
@@ -6,12 +10,12 @@ use rondo_api::reports::DiskSpace;
 use rondo_ring::topology::Change;
 use rondo_ring::{NodeId, Replication, ReplicationFactor, Topology};
 
-/// Buckets that have the same replicas, now and later.
+/// The buckets that have the same N, and so the same replicas, both now and after the move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct BucketClass {
-    /// Their N in the topology.
+    /// Their N in the topology, according to which their data is stored now.
     pub(super) held: Replication,
-    /// Their N in the catalogue, which a resize may have yet to reach.
+    /// Their N in the catalogue. It differs from `held` until a resize has caught up with it.
     pub(super) requested: ReplicationFactor,
     /// Their N with the proposal.
     pub(super) proposed: ReplicationFactor,
@@ -26,108 +30,130 @@ impl BucketClass {
 /// What a move does to the disk of one member, in estimated bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Growth {
-    /// What it gets.
+    /// The data that the member receives.
     pub received_bytes: u64,
-    /// What it gives up.
+    /// The data that the member gives up.
     pub given_bytes: u64,
-    /// What copies may add to it now. `None` if that is unknown.
+    /// The bytes that copies may add to its disk now. `None` if that is unknown.
     pub room_bytes: Option<u64>,
-    /// The room that it lacks. 0 if the move fits, or if the room is unknown.
+    /// The room that the member lacks. 0 if the move fits, or if the room is unknown.
     pub missing_bytes: u64,
 }
 
+/// The data that moves to and from one member.
 #[derive(Default)]
-struct Traffic {
+struct MovedBytes {
     received: f64,
     given: f64,
-    /// The largest part of one partition that the member gets.
-    largest: f64,
+    /// The most that the member receives of any single partition.
+    largest_partition: f64,
 }
 
-/// The sizes of the partitions, as the disks show them.
-pub(super) struct Estimate<'a> {
+/// The estimated size of a partition, for each class of buckets.
+pub(super) struct PartitionSizes<'a> {
     topology: &'a Topology,
     disks: BTreeMap<NodeId, DiskSpace>,
-    /// The size of one replica of a partition.
+    /// The size of one replica of one partition.
     partition_bytes: BTreeMap<BucketClass, f64>,
 }
 
-impl<'a> Estimate<'a> {
-    /// Divides the data on the known disks by what they hold. So the sizes include indexes and compression, and also the
-    /// partitions of members whose disks are unknown. `weights` are the relative sizes of the classes.
+impl<'a> PartitionSizes<'a> {
+    /// Divides the data on the known disks among the partition replicas that they hold. `weights` are the relative
+    /// sizes of the classes.
+    ///
+    /// Because the sizes come from real disks, they include indexes and compression. They also apply to the partitions
+    /// of members whose disks are unknown.
     pub(super) fn new(
         topology: &'a Topology,
         disks: BTreeMap<NodeId, DiskSpace>,
-        mut weights: BTreeMap<BucketClass, f64>,
+        weights: BTreeMap<BucketClass, f64>,
     ) -> Self {
         let mut held_weight = 0.0;
         for partition in topology.current().partitions().all() {
             for (class, weight) in &weights {
                 let replicas = topology.placement(partition, class.held).read_set();
-                held_weight += weight * replicas.iter().filter(|node| disks.contains_key(node)).count() as f64;
+                let on_known_disks = replicas.iter().filter(|node| disks.contains_key(node)).count();
+                held_weight += weight * on_known_disks as f64;
             }
         }
 
+        // The partitions that a member is still copying were not counted above, so their data is left out here too.
         let held_bytes: u64 = disks.values().map(|disk| disk.data_bytes.saturating_sub(disk.arrived_bytes)).sum();
-        let scale = if held_weight > 0.0 { held_bytes as f64 / held_weight } else { 0.0 };
-        weights.values_mut().for_each(|weight| *weight *= scale);
-        Self { topology, disks, partition_bytes: weights }
+        let bytes_per_weight = if held_weight > 0.0 { held_bytes as f64 / held_weight } else { 0.0 };
+
+        let partition_bytes = weights.into_iter().map(|(class, weight)| (class, weight * bytes_per_weight)).collect();
+        Self { topology, disks, partition_bytes }
     }
 
-    /// The growth of each member until all moves have ended, with these changes and this N for each class.
+    /// The growth of each member until all moves have ended. `changes` are applied to the members, and `n_of` selects
+    /// the N that each class is to have.
     pub(super) fn growth(
         &self,
         changes: &[Change],
         n_of: impl Fn(&BucketClass) -> ReplicationFactor,
     ) -> BTreeMap<NodeId, Growth> {
-        // A resize that is under way has to end before the next one can lower N again.
-        let n_of =
+        // A resize that is under way has to end before the next one can lower N again, so it needs its room anyway.
+        let peak_n =
             |class: &BucketClass| if class.held.changes() { n_of(class).max(class.held.after) } else { n_of(class) };
-        let n_max = self.partition_bytes.keys().map(n_of).fold(self.topology.n(), ReplicationFactor::max);
+        let n_max = self.partition_bytes.keys().map(peak_n).fold(self.topology.n(), ReplicationFactor::max);
         let goal = self.topology.goal_after(changes, n_max);
 
-        let mut traffic = BTreeMap::from_iter(self.disks.keys().map(|node| (*node, Traffic::default())));
+        let mut moved = BTreeMap::from_iter(self.disks.keys().map(|node| (*node, MovedBytes::default())));
         for partition in goal.partitions().all() {
             let mut received = BTreeMap::<NodeId, f64>::new();
+
             for (class, bytes) in &self.partition_bytes {
-                let before = self.topology.placement(partition, class.held).read_set();
-                let after = goal.replicas(partition);
-                let after = &after[..after.len().min(n_of(class).get().into())];
-                for node in after.iter().filter(|node| !before.contains(node)) {
+                let old_replicas = self.topology.placement(partition, class.held).read_set();
+
+                // The layout lists the replicas for the highest N. A class uses as many of them as its own N says.
+                let listed = goal.replicas(partition);
+                let replica_count = listed.len().min(peak_n(class).get().into());
+                let new_replicas = &listed[..replica_count];
+
+                for node in new_replicas.iter().filter(|node| !old_replicas.contains(node)) {
                     *received.entry(*node).or_default() += bytes;
                 }
-                for node in before.iter().filter(|node| !after.contains(node)) {
-                    traffic.entry(*node).or_default().given += bytes;
+                for node in old_replicas.iter().filter(|node| !new_replicas.contains(node)) {
+                    moved.entry(*node).or_default().given += bytes;
                 }
             }
 
             for (node, bytes) in received {
-                let traffic = traffic.entry(node).or_default();
-                traffic.received += bytes;
-                traffic.largest = traffic.largest.max(bytes);
+                let of_node = moved.entry(node).or_default();
+                of_node.received += bytes;
+                of_node.largest_partition = of_node.largest_partition.max(bytes);
             }
         }
 
-        traffic.into_iter().map(|(node, traffic)| (node, traffic.on(self.disks.get(&node)))).collect()
+        moved.into_iter().map(|(node, moved)| (node, moved.growth_of(self.disks.get(&node)))).collect()
     }
 }
 
-impl Traffic {
-    fn on(&self, disk: Option<&DiskSpace>) -> Growth {
-        let (received_bytes, given_bytes) = (self.received.round() as u64, self.given.round() as u64);
+impl MovedBytes {
+    /// Compares the data that moves with the room on the member's disk, if that is known.
+    fn growth_of(&self, disk: Option<&DiskSpace>) -> Growth {
+        let received_bytes = self.received.round() as u64;
+        let given_bytes = self.given.round() as u64;
         let mut growth = Growth { received_bytes, given_bytes, room_bytes: None, missing_bytes: 0 };
-        let Some(&DiskSpace { arrived_bytes, room_bytes: Some(room_bytes), .. }) = disk else { return growth };
+
+        // The room is negative on a disk that is beyond the limit for copies.
+        let Some(disk) = disk else { return growth };
+        let Some(room_bytes) = disk.room_bytes else { return growth };
         growth.room_bytes = Some(u64::try_from(room_bytes).unwrap_or(0));
 
         // A full disk does not hold up a move that brings it nothing.
-        let left = received_bytes.saturating_sub(arrived_bytes);
-        if left == 0 {
+        let still_to_arrive = received_bytes.saturating_sub(disk.arrived_bytes);
+        if still_to_arrive == 0 {
             return growth;
         }
 
-        // What a member gives up makes room. But two full members could not swap, so one partition must fit in any case.
-        let needed = left.saturating_sub(given_bytes).max(left.min(self.largest as u64));
-        growth.missing_bytes = u64::try_from(i128::from(needed) - i128::from(room_bytes)).unwrap_or(0);
+        // The data that a member gives up makes room. But two full members could never swap partitions, so there must
+        // be room for at least one partition.
+        let net_growth = still_to_arrive.saturating_sub(given_bytes);
+        let one_partition = still_to_arrive.min(self.largest_partition as u64);
+        let needed_bytes = net_growth.max(one_partition);
+
+        growth.missing_bytes = u64::try_from(i128::from(needed_bytes) - i128::from(room_bytes)).unwrap_or(0);
         growth
     }
 }
@@ -162,7 +188,7 @@ mod tests {
 
     fn missing(disks: BTreeMap<NodeId, DiskSpace>, classes: &[(BucketClass, f64)], changes: &[Change]) -> Vec<u64> {
         let topology = topology();
-        let estimate = Estimate::new(&topology, disks, classes.iter().copied().collect());
+        let estimate = PartitionSizes::new(&topology, disks, classes.iter().copied().collect());
         estimate.growth(changes, |class| class.proposed).values().map(|growth| growth.missing_bytes).collect()
     }
 
@@ -208,7 +234,7 @@ mod tests {
         let topology = topology().advance(&Facts { factors, ..Facts::default() }).unwrap();
         let class = BucketClass { held: topology.replication("b", n(3)), ..BucketClass::unchanged(n(3)) };
 
-        let estimate = Estimate::new(&topology, disks(&[100; 4]), BTreeMap::from([(class, 1.0)]));
+        let estimate = PartitionSizes::new(&topology, disks(&[100; 4]), BTreeMap::from([(class, 1.0)]));
         assert_eq!(estimate.growth(&[], |class| class.requested)[&NodeId(1)].missing_bytes, 300);
     }
 }

@@ -1,6 +1,10 @@
-//! What this node lacks for a move that has stalled, and to take over from members that are down.
+//! Estimates how much disk space this node itself lacks, so that the status of the cluster can name the amount. There
+//! are two occasions for that:
 //!
-//! An estimate asks the other members, so it is made in the background, and the status shows the last one.
+//! - A move has stalled, because this node's disk refuses the copies.
+//! - Members are down, and this node might have no room for its share of their data if they were removed.
+//!
+//! An estimate has to ask the other members, so it is made in the background, and the checks read the last result.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,12 +20,12 @@ use super::{Count, Forecaster, Proposal};
 use crate::background::backup::name_of;
 use crate::problem::{MissingSpace, MoveBlocker, Problem};
 
-/// How long an estimate is used while its occasion lasts.
+/// How long an estimate is reused, as long as its occasion stays the same.
 const REUSED_FOR: Duration = Duration::from_secs(10);
 /// A copy that was refused needs some room, whatever the estimate says.
 const MISSING_BYTES_MIN: u64 = 1_000_000;
 
-/// The reasons for an estimate.
+/// The reasons to make an estimate. The default value means that there are none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Occasion {
     /// Whether the disk refuses the copies of a move.
@@ -30,15 +34,16 @@ struct Occasion {
     absent: BTreeSet<NodeId>,
 }
 
-/// The last estimate.
+/// The result of the last estimate.
 #[derive(Debug, Default)]
 pub(super) struct Outlook {
     occasion: Occasion,
     /// The room that is missing for the present move.
-    for_move: u64,
+    missing_for_move: u64,
     /// The room that would be missing if the absent members were removed.
-    for_removal: u64,
+    missing_for_removal: u64,
     made_at: Now,
+    /// Whether a background task is making the next estimate.
     is_being_made: bool,
 }
 
@@ -47,13 +52,17 @@ impl Forecaster {
     pub(crate) fn look_ahead(self: &Arc<Self>) {
         let Some(view) = self.parts.membership.now().view.clone() else { return };
         let Some(room_bytes) = self.parts.store.copy_room_bytes() else { return };
-        let occasion = Occasion { is_stalled: self.is_move_stalled(), absent: self.absent(&view, room_bytes) };
+
+        let is_stalled = self.is_move_stalled();
+        let absent = self.absent_members(&view, room_bytes);
+        let occasion = Occasion { is_stalled, absent };
 
         let mut outlook = self.outlook.lock();
         let is_current = outlook.occasion == occasion && self.parts.clock.now() < outlook.made_at + REUSED_FOR;
         if outlook.is_being_made || is_current {
             return;
         }
+
         if occasion == Occasion::default() {
             *outlook = Outlook::default();
             return;
@@ -70,61 +79,91 @@ impl Forecaster {
     async fn outlook_for(&self, view: &Arc<View>, occasion: Occasion) -> Outlook {
         let this = view.this();
         let mut outlook = Outlook::default();
+
+        // An empty proposal estimates the moves that are already under way or requested.
         if occasion.is_stalled {
             let forecast = self.forecast(view, Proposal::default(), Count::Recent).await;
-            outlook.for_move = forecast.members[&this].missing_bytes;
+            outlook.missing_for_move = forecast.members[&this].missing_bytes;
         }
 
         if !occasion.absent.is_empty() {
             let removals = occasion.absent.iter().copied().map(Change::Remove).collect();
             let forecast = self.forecast(view, Proposal::of_members(removals), Count::Recent).await;
             if forecast.worse_off.contains(&this) {
-                outlook.for_removal = forecast.members[&this].missing_bytes;
+                outlook.missing_for_removal = forecast.members[&this].missing_bytes;
             }
         }
+
         Outlook { occasion, made_at: self.parts.clock.now(), ..outlook }
     }
 
     fn is_move_stalled(&self) -> bool {
-        self.parts.transfers.progress().receiving.iter().any(|partition| partition.obstacle == Some(Obstacle::Disk))
+        let progress = self.parts.transfers.progress();
+        progress.receiving.iter().any(|partition| partition.obstacle == Some(Obstacle::Disk))
     }
 
-    /// Includes suspects, so that the estimate is there when the status first speaks of removing them.
-    fn absent(&self, view: &View, room_bytes: i64) -> BTreeSet<NodeId> {
+    /// The members that are not up, or none if this node certainly has room for their data.
+    ///
+    /// Suspect members are included, so that the estimate is ready when the status first suggests removing them.
+    fn absent_members(&self, view: &View, room_bytes: i64) -> BTreeSet<NodeId> {
         let members = view.topology().members().iter().filter(|member| member.role != Role::Lost);
-        let absent = BTreeSet::from_iter(members.map(|it| it.id).filter(|id| view.liveness(*id) != Liveness::Up));
+        let absent = members.map(|member| member.id).filter(|node| view.liveness(*node) != Liveness::Up);
+        let absent = BTreeSet::from_iter(absent);
 
+        // In the worst case, each of them has as much data as the largest member, and this node gets all of it.
         let largest = self.parts.membership.now().members.iter().map(|info| info.disk_used_bytes).max().unwrap_or(0);
-        let could_take_all = i128::from(room_bytes) >= i128::from(largest) * absent.len() as i128;
-        if could_take_all { BTreeSet::new() } else { absent }
-    }
-
-    /// What this node lacks for its copies: those of a move if it has any, and those of repairs otherwise.
-    pub(crate) fn paused_copies(&self, this: &str, store: &StoreStatus) -> Option<Problem> {
-        let beyond_limit = u64::try_from(self.parts.store.copy_room_bytes()?.saturating_neg()).unwrap_or(0);
-        let least_bytes = beyond_limit.max(MISSING_BYTES_MIN);
-
-        if (store.are_copies_paused || store.low_disk) && self.is_move_stalled() {
-            let outlook = self.outlook.lock();
-            let why = MoveBlocker::NoSpace { missing_bytes: outlook.for_move.max(least_bytes) };
-            return outlook.occasion.is_stalled.then(|| Problem::MoveStuck { member: this.into(), why });
+        let worst_case_bytes = i128::from(largest) * absent.len() as i128;
+        if i128::from(room_bytes) >= worst_case_bytes {
+            return BTreeSet::new();
         }
 
-        // A disk that refuses clients is a problem of its own.
-        let are_paused = store.are_copies_paused && !store.low_disk;
-        are_paused.then(|| Problem::RepairsPaused { missing: MissingSpace { member: this.into(), bytes: least_bytes } })
+        absent
     }
 
-    /// What this node lacks for its share of the members that are down.
-    pub(crate) fn takeover(&self, view: &View) -> Option<Problem> {
-        let outlook = self.outlook.lock();
-        let absent = &outlook.occasion.absent;
-        let is_down = |node: &NodeId| view.liveness(*node) == Liveness::Down;
-        if outlook.for_removal == 0 || !absent.iter().any(is_down) {
+    /// Reports that this node's disk refuses copies: those of a move if one has stalled, and otherwise those of
+    /// repairs. The store does so before it refuses clients, which `low_disk` indicates.
+    pub(crate) fn paused_copies(&self, own_name: &str, store: &StoreStatus) -> Option<Problem> {
+        // The room is negative on a disk that is beyond the limit for copies.
+        let room_bytes = self.parts.store.copy_room_bytes()?;
+        let beyond_limit_bytes = u64::try_from(room_bytes.saturating_neg()).unwrap_or(0);
+        let least_missing_bytes = beyond_limit_bytes.max(MISSING_BYTES_MIN);
+
+        let refuses_copies = store.are_copies_paused || store.low_disk;
+        if refuses_copies && self.is_move_stalled() {
+            let outlook = self.outlook.lock();
+
+            // The problem is reported only once the estimate for the stalled move is ready.
+            if !outlook.occasion.is_stalled {
+                return None;
+            }
+
+            let why = MoveBlocker::NoSpace { missing_bytes: outlook.missing_for_move.max(least_missing_bytes) };
+            return Some(Problem::MoveStuck { member: own_name.into(), why });
+        }
+
+        // A disk that also refuses clients is reported as a problem of its own.
+        if !store.are_copies_paused || store.low_disk {
             return None;
         }
 
-        let missing = MissingSpace { member: name_of(view, view.this()), bytes: outlook.for_removal };
+        let missing = MissingSpace { member: own_name.into(), bytes: least_missing_bytes };
+        Some(Problem::RepairsPaused { missing })
+    }
+
+    /// Reports that this node has no room for its share of the data of the members that are down.
+    pub(crate) fn takeover_problem(&self, view: &View) -> Option<Problem> {
+        let outlook = self.outlook.lock();
+        if outlook.missing_for_removal == 0 {
+            return None;
+        }
+
+        // The estimate is also made for members that are only suspect, but nothing is reported until one is down.
+        let absent = &outlook.occasion.absent;
+        if !absent.iter().any(|node| view.liveness(*node) == Liveness::Down) {
+            return None;
+        }
+
+        let missing = MissingSpace { member: name_of(view, view.this()), bytes: outlook.missing_for_removal };
         let mut down = Vec::from_iter(absent.iter().map(|node| name_of(view, *node)));
         down.sort_unstable();
         Some(Problem::NoSpaceToTakeOver { missing, down })

@@ -1,4 +1,10 @@
-//! Drains a member from any node, and ends that.
+//! Lets any node drain a member, or end its drain. A drained member still serves, but tells clients to go elsewhere.
+//!
+//! An ordinary drain lasts until it is ended, and every member records it in its event history. A *provisional* drain
+//! ends by itself unless the request is repeated, and leaves no event. `service/stopping.rs` uses it while a member
+//! hands over its data, so that a caller that gives up leaves no member drained.
+//!
+//! The methods of [`Overview`] send the requests, and those of [`Reporter`] handle them.
 
 use rondo_api::backup::decode;
 use rondo_api::reports::{Drain, Question};
@@ -11,27 +17,33 @@ use crate::base::events::EventKind;
 use crate::control::messages::OverviewMessage;
 
 impl Reporter {
+    /// Records that a member's drain begins or ends. If the member is this node, it also carries out the change.
     pub(super) fn on_drain(&self, drain: &Drain) {
         let node = NodeId(drain.node);
-        let own_state = &self.parts.membership.drain;
 
-        match (node == self.parts.node, drain.is_drained) {
-            (true, true) => own_state.drain(),
-            (true, false) => own_state.undo(),
-            (false, _) => {}
+        if node == self.parts.node {
+            let own_state = &self.parts.membership.drain;
+            if drain.is_drained {
+                own_state.drain();
+            } else {
+                own_state.undo();
+            }
         }
 
         let kind = if drain.is_drained { EventKind::Drained } else { EventKind::Resumed };
         let name = self.view().and_then(|view| Some(view.topology().member(node)?.name.clone()));
-        self.parts.history.note(kind, &name.unwrap_or_else(|| node.to_string()), "", &drain.by);
+        let name = name.unwrap_or_else(|| node.to_string());
+        self.parts.history.note(kind, &name, "", &drain.by);
     }
 
+    /// Begins, extends or ends a provisional drain of this node. Returns the state of its handover.
     pub(super) fn on_provisional_drain(&self, is_drained: bool) -> Handover {
         let own_state = &self.parts.membership.drain;
         if is_drained {
             return own_state.drain_provisionally(self.parts.clock.now());
         }
 
+        // `Now::MAX` ends the drain however much time it has left.
         own_state.end_provisional(Now::MAX);
         Handover::Starting
     }
@@ -43,25 +55,30 @@ impl Overview<'_> {
         self.reporter.parts.membership.drain.is_drained()
     }
 
-    /// Drains a member, or ends that. Returns false if the member has not confirmed it.
+    /// Drains a member, or ends its drain. Returns false if the member has not confirmed the change.
     pub async fn set_drained(&self, view: &View, drain: Drain) -> bool {
         let node = NodeId(drain.node);
         let question = Question::Drain(drain.clone());
 
-        if node != view.this() && self.ask::<bool>(view, [node].into_iter(), &question).await.is_empty() {
-            return false;
+        if node != view.this() {
+            let confirmations = self.ask::<bool>(view, [node].into_iter(), &question).await;
+            if confirmations.is_empty() {
+                return false;
+            }
         }
 
-        // All members note it in their history.
+        // All the other members record the change in their event history too.
         self.reporter.on_drain(&drain);
-        self.ask::<bool>(view, others(view).filter(|other| *other != node), &question).await;
+        let bystanders = others(view).filter(|other| *other != node);
+        self.ask::<bool>(view, bystanders, &question).await;
 
+        // The cached reports still show the member's earlier state.
         *self.reporter.collected.lock().await = None;
         true
     }
 
-    /// Like [`set_drained`](Self::set_drained), but the drain ends by itself unless the request is repeated, and leaves no
-    /// event. Returns the state of the member's handover, or `None` if it does not answer.
+    /// Like [`set_drained`](Self::set_drained), but for a provisional drain. Returns the state of the member's
+    /// handover, or `None` if the member does not respond.
     pub(crate) async fn set_drained_provisionally(&self, view: &View, drain: Drain) -> Option<Handover> {
         let node = NodeId(drain.node);
         if node == view.this() {
@@ -69,17 +86,19 @@ impl Overview<'_> {
         }
 
         let question = Question::ProvisionalDrain(drain.is_drained);
-        let mut asked = self.reporter.parts.peers.ask_each([node].into_iter(), |peers, node| {
+        let mut request = self.reporter.parts.peers.ask_each([node].into_iter(), |peers, node| {
             let question = question.clone();
             async move { peers.send::<OverviewMessage>(node, &question).await }
         });
-        let answer = asked.join_next().await?.ok()??;
+        let Some(Ok(Some(response))) = request.join_next().await else { return None };
 
-        // Releases up to 0.5.0 do not know the question. They hand nothing over, so there is nothing to wait for.
-        if answer.is_empty() {
-            return self.set_drained(view, drain).await.then_some(Handover::Unsupported);
+        // Releases up to 0.5.0 do not know this request, and get an ordinary drain instead. They hand nothing over, so
+        // there is nothing to wait for.
+        if response.is_empty() {
+            let is_confirmed = self.set_drained(view, drain).await;
+            return if is_confirmed { Some(Handover::Unsupported) } else { None };
         }
 
-        decode(&answer)
+        decode(&response)
     }
 }

@@ -1,56 +1,83 @@
-//! The requests and vitals of this node in the last hour, for the charts of the console. They are only in memory.
+//! Keeps the client requests and the vitals (CPU, stalls and syncs) of this node for the last hour, for the charts of
+//! the console. They are only in memory.
+//!
+//! Time is divided into *steps* of ten seconds. The reporter passes in the counters every second, and the history keeps
+//! how much they have grown in each step.
 
 use std::collections::VecDeque;
 
 use rondo_api::reports::{RequestCounts, Vitals};
 
-use super::samples::since;
-use super::vitals::between;
+use super::samples::requests_between;
+use super::vitals;
 
-/// The length of a step, in seconds. Steps begin at its multiples on the wall clock, so those of all members match.
+/// The length of a step, in seconds. Steps begin at its multiples on the wall clock, so the steps of all members match.
 pub(super) const STEP_SECONDS: u64 = 10;
 /// The number of steps that are kept.
 pub(super) const STEPS_MAX: usize = 360;
 
-/// The end of a step in seconds since 1970, and its requests.
-pub(super) type Step = (u64, RequestCounts);
+/// The end of a step in seconds since 1970, and the requests in that step. Members send their history in this form.
+pub(super) type StepRequests = (u64, RequestCounts);
 
 #[derive(Debug, Default)]
 pub(super) struct History {
-    /// The beginning of the present step, and the counters at that time.
-    begun: Option<(u64, RequestCounts, Vitals)>,
-    steps: VecDeque<(u64, RequestCounts, Vitals)>,
+    current: Option<CurrentStep>,
+    /// The oldest step comes first.
+    complete: VecDeque<CompleteStep>,
+}
+
+/// The step that is under way, with the values that the counters had when it began.
+#[derive(Debug)]
+struct CurrentStep {
+    /// In seconds since 1970.
+    start: u64,
+    requests: RequestCounts,
+    vitals: Vitals,
+}
+
+/// A step that has ended, with the amounts by which the counters grew in it.
+#[derive(Debug)]
+struct CompleteStep {
+    /// In seconds since 1970.
+    end: u64,
+    requests: RequestCounts,
+    vitals: Vitals,
 }
 
 impl History {
-    /// Takes the counters at a time in seconds since 1970.
-    pub(super) fn push(&mut self, second: u64, counts: &RequestCounts, vitals: Vitals) {
-        let step = second - second % STEP_SECONDS;
-        if self.begun.as_ref().is_some_and(|(begun, ..)| *begun == step) {
+    /// Takes a reading of the counters. `second` is the time, in seconds since 1970.
+    pub(super) fn push(&mut self, second: u64, requests: &RequestCounts, vitals: Vitals) {
+        let start = second - second % STEP_SECONDS;
+        if self.current.as_ref().is_some_and(|current| current.start == start) {
             return;
         }
-        // After a pause or a jump of the clock, the requests belong to no step.
-        if let Some((_, before, vitals_before)) =
-            self.begun.replace((step, counts.clone(), vitals)).filter(|(at, ..)| at + STEP_SECONDS == step)
-        {
-            let (reads, writes) = (since(&before.reads, &counts.reads), since(&before.writes, &counts.writes));
-            self.steps.retain(|(end, ..)| *end < step && step - end < STEPS_MAX as u64 * STEP_SECONDS);
-            self.steps.push_back((
-                step,
-                RequestCounts { reads, writes, errors: counts.errors.saturating_sub(before.errors) },
-                between(&vitals_before, &vitals),
-            ));
+
+        let new_step = CurrentStep { start, requests: requests.clone(), vitals };
+        let Some(previous) = self.current.replace(new_step) else { return };
+
+        // After a pause or a jump of the clock, the requests since the previous step belong to no single step.
+        if previous.start + STEP_SECONDS != start {
+            return;
         }
+
+        // Steps older than an hour are dropped. So are steps in the future, which exist if the clock was set back.
+        let end = start;
+        self.complete.retain(|step| step.end < end && end - step.end < STEPS_MAX as u64 * STEP_SECONDS);
+        self.complete.push_back(CompleteStep {
+            end,
+            requests: requests_between(&previous.requests, requests),
+            vitals: vitals::between(&previous.vitals, &vitals),
+        });
     }
 
-    /// The complete steps, the oldest one first.
-    pub(super) fn steps(&self) -> Vec<Step> {
-        self.steps.iter().map(|(end, requests, _)| (*end, requests.clone())).collect()
+    /// The requests of the complete steps, the oldest step first.
+    pub(super) fn steps(&self) -> Vec<StepRequests> {
+        self.complete.iter().map(|step| (step.end, step.requests.clone())).collect()
     }
 
-    /// The vitals of the same steps.
+    /// The vitals of the same steps, each with the end of its step.
     pub(super) fn vitals(&self) -> Vec<(u64, Vitals)> {
-        self.steps.iter().map(|(end, _, vitals)| (*end, *vitals)).collect()
+        self.complete.iter().map(|step| (step.end, step.vitals)).collect()
     }
 }
 

@@ -1,4 +1,7 @@
-//! How far the other regions are behind this node.
+//! Measures how many seconds each other region is behind this node, for the status of the cluster.
+//!
+//! A region's lag is the age of the oldest write that one of its members has missed. While a region is *away*, which
+//! means that it does not respond or has no member that is up, its lag is at least the duration of that outage.
 
 use std::collections::BTreeMap;
 
@@ -6,29 +9,55 @@ use rondo_api::reports::Lags;
 use rondo_coordinator::Now;
 use rondo_ring::{Liveness, NodeId, View};
 
-/// Since when no member of a region has been up.
+/// For each region that is away, when its outage began.
 #[derive(Default)]
 pub(super) struct Outages(BTreeMap<String, Now>);
 
 impl Outages {
-    /// The lag of each other region with places. Must be called every second. `waited` has the age of the oldest write that
-    /// each node has missed, in seconds. The `silent` regions do not answer this node.
+    /// The lag of each other region that has replica slots. Must be called every second, to notice when outages begin.
     ///
-    /// A region out of reach lags also without hints, because its own writes do not arrive. A single member that is down does
-    /// not make its region lag: the others there have the writes.
-    pub(super) fn lags(&mut self, view: &View, waited: &BTreeMap<NodeId, u64>, silent: &[String], now: Now) -> Lags {
-        let (topology, before) = (view.topology(), std::mem::take(&mut self.0));
+    /// `missed_ages` has the age of the oldest write that each node has missed, in seconds. `silent` has the regions
+    /// that do not respond to this node.
+    pub(super) fn lags(
+        &mut self,
+        view: &View,
+        missed_ages: &BTreeMap<NodeId, u64>,
+        silent: &[String],
+        now: Now,
+    ) -> Lags {
+        let topology = view.topology();
+        let own_region = view.region(view.this());
+        let earlier_outages = std::mem::take(&mut self.0);
+
         let mut lags = Lags::new();
-        for (region, _) in topology.places().iter().filter(|(region, _)| view.region(view.this()) != Some(region)) {
+        for (region, _) in topology.places().iter() {
+            if own_region == Some(region) {
+                continue;
+            }
+
             let members = || topology.members_in(region).map(|member| member.id);
-            let is_away =
-                silent.iter().any(|it| it == region) || members().all(|node| view.liveness(node) != Liveness::Up);
-            let since = is_away.then(|| before.get(region).copied().unwrap_or(now));
-            self.0.extend(since.map(|since| (region.into(), since)));
-            let awaited = members().filter(|&node| is_away || view.liveness(node) != Liveness::Down);
-            let ages = awaited.filter_map(|node| waited.get(&node).copied());
-            let away = since.map_or(0, |since| now.saturating_sub(since).as_secs());
-            lags.insert(region.into(), ages.fold(away, u64::max));
+            let is_silent = silent.iter().any(|name| name == region);
+            let is_away = is_silent || members().all(|node| view.liveness(node) != Liveness::Up);
+
+            // A region that is away lags even if it has missed no write, because its own writes do not arrive here.
+            let mut lag_seconds = 0;
+            if is_away {
+                let since = earlier_outages.get(region).copied().unwrap_or(now);
+                self.0.insert(region.into(), since);
+                lag_seconds = now.saturating_sub(since).as_secs();
+            }
+
+            for node in members() {
+                // A single member that is down does not make its region lag, because the others there have the writes.
+                if !is_away && view.liveness(node) == Liveness::Down {
+                    continue;
+                }
+                if let Some(age) = missed_ages.get(&node) {
+                    lag_seconds = lag_seconds.max(*age);
+                }
+            }
+
+            lags.insert(region.into(), lag_seconds);
         }
         lags
     }

@@ -1,4 +1,8 @@
-//! Finds members that run on this node's machine and have replicas of the same keys.
+//! Finds members that run on the same machine as this node, and have replicas of the same keys. The failure of that one
+//! machine would take several replicas at once, so the status of the cluster reports it.
+//!
+//! Each node is told the name of its machine when it starts. A background task asks the other members of its region
+//! for theirs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
@@ -15,11 +19,12 @@ use crate::problem::Problem;
 /// How often a node looks for members that have restarted.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Where this node and the other members of its region run.
+/// The machines on which this node and the other members of its region run.
 #[derive(Default)]
 pub(super) struct Machines {
     own: OnceLock<String>,
-    /// The answer of each member, by its id and incarnation. A process does not change its machine, so it is asked once.
+    /// The machine of each member, by the member's ID and incarnation. `None` if the member does not know its machine.
+    /// A process never changes its machine, so each incarnation is asked only once.
     others: Mutex<BTreeMap<(NodeId, u64), Option<String>>>,
 }
 
@@ -28,31 +33,47 @@ impl Machines {
         self.own.get()
     }
 
+    /// Reports the members on this node's machine that have replicas of the same keys.
     pub(super) fn problem(&self, view: &View) -> Option<Problem> {
-        let own = self.own()?;
+        let own_machine = self.own()?;
         let others = self.others.lock();
-        let here = others.iter().filter(|(_, machine)| machine.as_ref() == Some(own)).map(|((node, _), _)| *node);
-        let names = with_common_keys(view.topology(), &here.chain([view.this()]).collect());
-        let members = Vec::from_iter(names.into_iter().map(String::from));
-        (!members.is_empty()).then(|| Problem::SharedMachine { machine: own.clone(), members })
+
+        let mut nodes_here = BTreeSet::from([view.this()]);
+        for ((node, _incarnation), machine) in others.iter() {
+            if machine.as_ref() == Some(own_machine) {
+                nodes_here.insert(*node);
+            }
+        }
+
+        let names = with_common_keys(view.topology(), &nodes_here);
+        if names.is_empty() {
+            return None;
+        }
+
+        let members = names.into_iter().map(String::from).collect();
+        Some(Problem::SharedMachine { machine: own_machine.clone(), members })
     }
 }
 
-/// The sorted names of those nodes that own a partition together with another one of them.
+/// The sorted names of those `nodes` that are replicas of a partition together with another of the `nodes`.
 fn with_common_keys<'a>(topology: &'a Topology, nodes: &BTreeSet<NodeId>) -> Vec<&'a str> {
     let layout = topology.goal();
+
     let mut names = BTreeSet::new();
     for partition in layout.partitions().all() {
         let replicas = layout.replicas(partition).iter().filter(|replica| nodes.contains(replica));
         if replicas.clone().count() > 1 {
-            names.extend(replicas.filter_map(|replica| topology.member(*replica)).map(|member| member.name.as_str()));
+            let members = replicas.filter_map(|replica| topology.member(*replica));
+            names.extend(members.map(|member| member.name.as_str()));
         }
     }
+
     names.into_iter().collect()
 }
 
 impl Overview<'_> {
-    /// Names the machine of this node. Must be called before it serves requests, because the members ask only once.
+    /// Names the machine of this node. Must be called before the node serves requests, because the other members ask
+    /// only once.
     pub fn set_machine(&self, name: String) {
         self.reporter.machines.own.get_or_init(|| name);
     }
@@ -60,7 +81,9 @@ impl Overview<'_> {
     /// Keeps track of the machines of the other members. Never returns.
     pub async fn watch_machines(&self) {
         loop {
-            if let Some(view) = self.reporter.view().filter(|view| view.cluster_version() >= ClusterVersion::MACHINES) {
+            if let Some(view) = self.reporter.view()
+                && view.cluster_version() >= ClusterVersion::MACHINES
+            {
                 self.ask_for_machines(&view).await;
             }
             tokio::time::sleep(INTERVAL).await;
@@ -68,19 +91,38 @@ impl Overview<'_> {
     }
 
     async fn ask_for_machines(&self, view: &View) {
-        // Each region may be a Kubernetes cluster of its own, with the same names for its machines.
-        let is_near = |node| node != view.this() && view.region(node) == view.region(view.this());
-        let running: BTreeMap<NodeId, u64> = {
-            let now = self.reporter.parts.membership.now();
-            let infos = now.members.iter().filter(|it| it.serves() && is_near(it.id) && is_serving(view, it.id));
-            infos.map(|info| (info.id, info.incarnation)).collect()
-        };
+        let incarnations = self.incarnations_in_region(view);
         let known = &self.reporter.machines.others;
-        known.lock().retain(|(node, incarnation), _| running.get(node) == Some(incarnation));
-        let unknown =
-            Vec::from_iter(running.keys().copied().filter(|it| !known.lock().contains_key(&(*it, running[it]))));
-        let answers = self.ask(view, unknown.into_iter(), &Question::Machine).await;
-        known.lock().extend(answers.into_iter().map(|(node, machine)| ((node, running[&node]), machine)));
+
+        // A member that has stopped or restarted is forgotten.
+        known.lock().retain(|(node, incarnation), _| incarnations.get(node) == Some(incarnation));
+
+        let mut unknown = Vec::new();
+        for (&node, &incarnation) in &incarnations {
+            if !known.lock().contains_key(&(node, incarnation)) {
+                unknown.push(node);
+            }
+        }
+
+        let responses = self.ask(view, unknown.into_iter(), &Question::Machine).await;
+        let machines = responses.into_iter().map(|(node, machine)| ((node, incarnations[&node]), machine));
+        known.lock().extend(machines);
+    }
+
+    /// The incarnation of each other member that serves in this node's region. Other regions are ignored, because each
+    /// may be a Kubernetes cluster of its own, with the same names for its machines.
+    fn incarnations_in_region(&self, view: &View) -> BTreeMap<NodeId, u64> {
+        let membership = self.reporter.parts.membership.now();
+        let own_region = view.region(view.this());
+
+        let mut incarnations = BTreeMap::new();
+        for info in membership.members.iter() {
+            let is_neighbour = info.id != view.this() && view.region(info.id) == own_region;
+            if is_neighbour && info.serves() && is_serving(view, info.id) {
+                incarnations.insert(info.id, info.incarnation);
+            }
+        }
+        incarnations
     }
 }
 

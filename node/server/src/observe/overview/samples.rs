@@ -1,10 +1,14 @@
-//! The counters of this node in the last seconds. A report has their differences, so one request is enough for a rate.
+//! Keeps samples of this node's counters for the last few seconds. The reporter adds one every second.
+//!
+//! The node's report has the differences between the first sample and the last, so the node that collects the reports
+//! can compute rates from a single request.
 
 use std::collections::VecDeque;
 
 use rondo_api::reports::{Backlog, Histogram, Hot, NodeReport, RequestCounts, Vitals};
 
 use super::tally::{self, Period};
+use super::vitals;
 
 /// The number of samples that are kept. Five seconds lie between the first one and the last one.
 const SAMPLES_MAX: usize = 6;
@@ -12,84 +16,100 @@ const SAMPLES_MAX: usize = 6;
 /// The counters at one moment.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sample {
-    /// Requests since the start.
+    /// Client requests since the process started.
     pub(super) requests: RequestCounts,
-    /// Operations since the last sample, by worker.
+    /// Operations since the previous sample, with one entry for each worker.
     pub(super) operations: Vec<Period>,
-    /// Since the start.
+    /// The use of the CPU and the disk since the process started.
     pub(super) vitals: Vitals,
     pub(super) memory_bytes: Option<u64>,
+    /// Hints that have to be delivered.
     pub(super) hints: u64,
     /// Partitions that have to be refilled.
     pub(super) untrusted: u64,
     /// Nodes that share keys with this one.
-    pub(super) pairs: u64,
-    /// Those of them that are not known to be in sync.
-    pub(super) pairs_apart: u64,
+    pub(super) repair_peers: u64,
+    /// Nodes that share keys with this one, and are not known to be in sync with it.
+    pub(super) repair_peers_out_of_sync: u64,
     pub(super) keys_repaired: u64,
     pub(super) rows_reaped: u64,
 }
 
-/// The last samples, the oldest one first.
+/// The most recent samples.
 #[derive(Debug, Default)]
 pub(super) struct Samples {
+    /// The oldest sample comes first.
     kept: VecDeque<Sample>,
-    /// The most hints since there were none. Progress is measured from there.
+    /// The highest number of hints since there were last none. Progress is measured from there.
     hints_peak: u64,
-    /// The same for partitions that have to be refilled.
+    /// The highest number of partitions to refill since there were last none.
     untrusted_peak: u64,
 }
 
 impl Samples {
     pub(super) fn push(&mut self, sample: Sample) {
-        let peak = |before: u64, now: u64| if now == 0 { 0 } else { before.max(now) };
-        self.hints_peak = peak(self.hints_peak, sample.hints);
-        self.untrusted_peak = peak(self.untrusted_peak, sample.untrusted);
+        self.hints_peak = next_peak(self.hints_peak, sample.hints);
+        self.untrusted_peak = next_peak(self.untrusted_peak, sample.untrusted);
+
         if self.kept.len() == SAMPLES_MAX {
             self.kept.pop_front();
         }
         self.kept.push_back(sample);
     }
 
-    /// The part of a report that comes from the samples.
+    /// The part of the node's report that comes from the samples.
     pub(super) fn report(&self) -> NodeReport {
         let (Some(first), Some(last)) = (self.kept.front(), self.kept.back()) else { return NodeReport::default() };
-        let backlog = |total: u64, left: fn(&Sample) -> u64| {
-            let most = self.kept.iter().map(left).max().unwrap_or_default();
-            Backlog { left: left(last), total, fallen: most - left(last) }
-        };
-        let Vitals { window, cpu, .. } = super::vitals::between(&first.vitals, &last.vitals);
+        let vitals = vitals::between(&first.vitals, &last.vitals);
+
         NodeReport {
-            window,
-            requests: RequestCounts {
-                reads: since(&first.requests.reads, &last.requests.reads),
-                writes: since(&first.requests.writes, &last.requests.writes),
-                errors: last.requests.errors.saturating_sub(first.requests.errors),
-            },
+            window: vitals.window,
+            requests: requests_between(&first.requests, &last.requests),
             buckets: tally::busiest_buckets(self.periods()),
-            cpu,
+            cpu: vitals.cpu,
             memory_bytes: last.memory_bytes,
-            hints: backlog(self.hints_peak, |sample| sample.hints),
-            refill: backlog(self.untrusted_peak, |sample| sample.untrusted),
-            repair: backlog(last.pairs, |sample| sample.pairs_apart),
+            hints: self.backlog(self.hints_peak, |sample| sample.hints),
+            refill: self.backlog(self.untrusted_peak, |sample| sample.untrusted),
+            repair: self.backlog(last.repair_peers, |sample| sample.repair_peers_out_of_sync),
             keys_repaired: last.keys_repaired,
             rows_reaped: last.rows_reaped,
             ..NodeReport::default()
         }
     }
 
-    /// The busiest keys and tokens, in the window of the report.
+    /// The progress of some background work. `left_in` reads from a sample how much of the work was left then.
+    fn backlog(&self, total: u64, left_in: fn(&Sample) -> u64) -> Backlog {
+        let left = self.kept.back().map(left_in).unwrap_or_default();
+        let most_left = self.kept.iter().map(left_in).max().unwrap_or_default();
+        Backlog { left, total, fallen: most_left - left }
+    }
+
+    /// The busiest keys and access tokens, in the same window of time as the report.
     pub(super) fn hottest(&self) -> Hot {
         tally::hottest(self.periods())
     }
 
     fn periods(&self) -> impl Iterator<Item = &Period> + Clone {
-        // The operations of the first sample were before the window.
+        // The operations of the first sample happened before the window began.
         self.kept.iter().skip(1).flat_map(|sample| &sample.operations)
     }
 }
 
-pub(super) fn since(earlier: &Histogram, later: &Histogram) -> Histogram {
+/// Updates the highest amount of work left. It starts again from zero when the work is done.
+fn next_peak(peak: u64, left: u64) -> u64 {
+    if left == 0 { 0 } else { peak.max(left) }
+}
+
+/// The requests between two readings of the counters.
+pub(super) fn requests_between(earlier: &RequestCounts, later: &RequestCounts) -> RequestCounts {
+    RequestCounts {
+        reads: histogram_between(&earlier.reads, &later.reads),
+        writes: histogram_between(&earlier.writes, &later.writes),
+        errors: later.errors.saturating_sub(earlier.errors),
+    }
+}
+
+fn histogram_between(earlier: &Histogram, later: &Histogram) -> Histogram {
     std::array::from_fn(|class| later[class].saturating_sub(earlier[class]))
 }
 

@@ -1,4 +1,8 @@
-//! Adds up the reports of the members. Their numbers come from other nodes, so no sum may overflow.
+//! Adds up the reports of the members into what the console and `rondo top` show: request rates, latencies, the
+//! busiest buckets and keys, and the progress of background work.
+//!
+//! A report has counts for a *window* of a few seconds. The windows of the members differ, so each count becomes a rate
+//! before it is added to the others. The numbers come from other nodes, so no sum may overflow, whatever they are.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,93 +15,120 @@ use rondo_ring::topology::Role;
 use rondo_ring::{NodeId, TopologyMember, View};
 
 use super::Reports;
-use super::history::{STEP_SECONDS, STEPS_MAX, Step};
+use super::history::{STEP_SECONDS, STEPS_MAX, StepRequests};
 use super::vitals::sync_latency;
 use crate::problem::Audience;
 
-/// The number of buckets, of keys and of tokens that are named.
+/// The most buckets, keys and access tokens that are named, for each of the three.
 const HOT_MAX: usize = 10;
-/// The number of points in the histories of all members together.
+/// The most points in the histories of all members together.
 const NODE_POINTS_MAX: usize = 10 * STEPS_MAX;
 
-/// The overview of a cluster.
+/// The overview of a cluster. It names only the buckets, keys and access tokens that the audience may know.
 pub(super) fn of(view: &View, reports: &Reports, audience: &impl Audience) -> Nodes {
-    let mut members: Vec<_> = view.topology().members().iter().filter(|member| member.role != Role::Lost).collect();
+    let topology = view.topology();
+    let mut members: Vec<_> = topology.members().iter().filter(|member| member.role != Role::Lost).collect();
     members.sort_by_key(|member| &member.name);
-    let all: Vec<&NodeReport> = reports.values().collect();
-    let node = |member: &&TopologyMember| NodeActivity {
-        name: member.name.clone(),
-        seen_up_by: 0,
-        suspected_by: Vec::new(),
-        seen_down_by: Vec::new(),
-        report: reports.get(&member.id).map(|report| activity(report, members.len())),
-        history: None,
-    };
-    let mut nodes: Vec<_> = members.iter().map(node).collect();
-    add_pairs(&mut nodes, &members, reports);
+
+    let mut nodes = Vec::new();
+    for member in &members {
+        nodes.push(NodeActivity {
+            name: member.name.clone(),
+            seen_up_by: 0,
+            suspected_by: Vec::new(),
+            seen_down_by: Vec::new(),
+            report: reports.get(&member.id).map(|report| activity(report, members.len())),
+            history: None,
+        });
+    }
+    add_peer_reports(&mut nodes, &members, reports);
+
+    let reports: Vec<&NodeReport> = reports.values().collect();
+    let hot_buckets = hottest(&reports, |report| &report.buckets, |name| audience.sees_bucket(name))
+        .map(|(name, operations_per_second)| HotBucket { name, operations_per_second })
+        .collect();
+    let hot_keys = hottest(&reports, |report| &report.hot.keys, |(bucket, _)| audience.sees_keys(bucket))
+        .map(|((bucket, key), operations_per_second)| HotKey { bucket, key, operations_per_second })
+        .collect();
+    let hot_tokens = hottest(&reports, |report| &report.hot.tokens, |_| audience.sees_tokens())
+        .map(|(name, operations_per_second)| HotToken { name, operations_per_second })
+        .collect();
+
     Nodes {
-        answered_by: view.topology().member(view.this()).map(|this| this.name.clone()).unwrap_or_default(),
-        traffic: traffic(&all),
-        hot_buckets: hottest(&all, |report| &report.buckets, |name| audience.sees_bucket(name))
-            .map(|(name, operations_per_second)| HotBucket { name, operations_per_second })
-            .collect(),
-        hot_keys: hottest(&all, |report| &report.hot.keys, |(bucket, _)| audience.sees_keys(bucket))
-            .map(|((bucket, key), operations_per_second)| HotKey { bucket, key, operations_per_second })
-            .collect(),
-        hot_tokens: hottest(&all, |report| &report.hot.tokens, |_| audience.sees_tokens())
-            .map(|(name, operations_per_second)| HotToken { name, operations_per_second })
-            .collect(),
-        work: work(&all, view.partitions().get().into()),
+        answered_by: topology.member(view.this()).map(|this| this.name.clone()).unwrap_or_default(),
+        traffic: traffic(&reports),
+        hot_buckets,
+        hot_keys,
+        hot_tokens,
+        work: background_work(&reports, view.partitions().get().into()),
         nodes,
         history: None,
     }
 }
 
-/// Adds up the steps of the members, the oldest one first.
-pub(super) fn history(steps: impl Iterator<Item = Step>) -> Vec<Point> {
+/// Adds up the ten-second steps of all members' histories into the points of one chart, the oldest point first.
+pub(super) fn history(steps: impl Iterator<Item = StepRequests>) -> Vec<Point> {
     let mut by_end = BTreeMap::<u64, Vec<RequestCounts>>::new();
     for (end, requests) in steps {
         by_end.entry(end).or_default().push(requests);
     }
+
     let excess = by_end.len().saturating_sub(STEPS_MAX);
     by_end.into_iter().skip(excess).map(|(end, requests)| point(end, requests)).collect()
 }
 
-/// Joins the requests and the vitals of each member. One that runs an earlier release has no vitals.
+/// Joins the requests and the vitals of each member into the points of its chart. A member that runs an earlier release
+/// has no vitals.
 pub(super) fn node_histories(
     view: &View,
-    mut requests: BTreeMap<NodeId, Vec<Step>>,
+    mut requests: BTreeMap<NodeId, Vec<StepRequests>>,
     mut vitals: BTreeMap<NodeId, Vec<(u64, Vitals)>>,
 ) -> BTreeMap<String, Vec<NodePoint>> {
     let members = view.topology().members();
-    let history = |member: &TopologyMember| {
-        let steps = requests.remove(&member.id)?;
-        let vitals = BTreeMap::from_iter(vitals.remove(&member.id).unwrap_or_default());
+
+    let mut histories = BTreeMap::new();
+    for member in members {
+        let Some(steps) = requests.remove(&member.id) else { continue };
+        let vitals_by_end = BTreeMap::from_iter(vitals.remove(&member.id).unwrap_or_default());
+
+        // In a large cluster, each member's history is cut down to its most recent steps.
         let excess = steps.len().saturating_sub(NODE_POINTS_MAX / members.len());
-        let points = steps.into_iter().skip(excess).map(|(end, counts)| node_point(end, counts, vitals.get(&end)));
-        Some((member.name.clone(), points.collect()))
-    };
-    members.iter().filter_map(history).collect()
+        let recent_steps = steps.into_iter().skip(excess);
+
+        let points = recent_steps.map(|(end, counts)| node_point(end, counts, vitals_by_end.get(&end)));
+        histories.insert(member.name.clone(), points.collect());
+    }
+    histories
 }
 
+/// The point for the step that ends at `end`, in seconds since 1970, with the requests of each member in that step.
 fn point(end: u64, of_members: impl IntoIterator<Item = RequestCounts>) -> Point {
-    let report = |requests| NodeReport { window: Duration::from_secs(STEP_SECONDS), requests, ..NodeReport::default() };
-    let reports = Vec::from_iter(of_members.into_iter().map(report));
+    // A step is treated as a report whose window is the length of the step.
+    let window = Duration::from_secs(STEP_SECONDS);
+    let as_report = |requests| NodeReport { window, requests, ..NodeReport::default() };
+    let reports = Vec::from_iter(of_members.into_iter().map(as_report));
     let Traffic { all, errors_per_second, .. } = traffic(&Vec::from_iter(&reports));
-    Point { at: rondo_api::rfc3339(end.saturating_mul(1_000_000)), all, errors_per_second }
+
+    let end_us = end.saturating_mul(1_000_000);
+    Point { at: rondo_api::rfc3339(end_us), all, errors_per_second }
 }
 
 fn node_point(end: u64, requests: RequestCounts, vitals: Option<&Vitals>) -> NodePoint {
-    let vitals = vitals.filter(|vitals| !vitals.window.is_zero());
-    NodePoint {
-        requests: point(end, [requests]),
-        cpu: vitals.map(|vitals| rounded(vitals.cpu.div_duration_f64(vitals.window))),
-        stalled: vitals.map(|vitals| rounded(vitals.stalled.div_duration_f64(vitals.window).min(1.0))),
-        sync_ms: vitals.and_then(sync_latency).map(|time| rounded(time.as_secs_f64() * 1e3)),
+    let requests = point(end, [requests]);
+
+    match vitals {
+        Some(vitals) if !vitals.window.is_zero() => NodePoint {
+            requests,
+            cpu: Some(rounded(vitals.cpu.div_duration_f64(vitals.window))),
+            stalled: Some(rounded(vitals.stalled.div_duration_f64(vitals.window).min(1.0))),
+            sync_ms: sync_latency(vitals).map(|time| rounded(time.as_secs_f64() * 1e3)),
+        },
+        _ => NodePoint { requests, cpu: None, stalled: None, sync_ms: None },
     }
 }
 
-fn activity(report: &NodeReport, members: usize) -> Activity {
+/// The activity of one member. Its round-trip times are filled in by [`add_peer_reports`].
+fn activity(report: &NodeReport, member_count: usize) -> Activity {
     Activity {
         traffic: traffic(&[report]),
         cpu: rounded(rate(report, report.cpu.as_secs_f64())),
@@ -105,64 +136,88 @@ fn activity(report: &NodeReport, members: usize) -> Activity {
         uptime_seconds: report.uptime.as_secs(),
         drained: report.is_drained,
         hints: report.hints.left,
-        round_trips_ms: vec![None; members],
+        round_trips_ms: vec![None; member_count],
     }
 }
 
-/// Adds what each member knows of the others. `nodes` and `members` have the same order.
-fn add_pairs(nodes: &mut [NodeActivity], members: &[&TopologyMember], reports: &Reports) {
-    let places: BTreeMap<u128, usize> = members.iter().enumerate().map(|(place, one)| (one.id.0, place)).collect();
+/// Adds what each member knows about the others: whether they are up, and the round-trip times to them. `nodes` and
+/// `members` have the same order.
+fn add_peer_reports(nodes: &mut [NodeActivity], members: &[&TopologyMember], reports: &Reports) {
+    let index_by_id = BTreeMap::from_iter(members.iter().enumerate().map(|(index, member)| (member.id.0, index)));
+
     for (from, member) in members.iter().enumerate() {
-        for peer in reports.get(&member.id).into_iter().flat_map(|report| &report.peers) {
-            let Some(&to) = places.get(&peer.node) else { continue };
+        let Some(report) = reports.get(&member.id) else { continue };
+
+        for peer in &report.peers {
+            let Some(&to) = index_by_id.get(&peer.node) else { continue };
             match peer.seen {
                 Seen::Up => nodes[to].seen_up_by += 1,
                 Seen::Suspect => nodes[to].suspected_by.push(member.name.clone()),
                 Seen::Down => nodes[to].seen_down_by.push(member.name.clone()),
             }
-            if let Some(activity) = nodes[from].report.as_mut().filter(|_| peer.seen != Seen::Down) {
+
+            if peer.seen != Seen::Down
+                && let Some(activity) = &mut nodes[from].report
+            {
                 activity.round_trips_ms[to] = peer.round_trip_us.map(|took_us| f64::from(took_us) / 1e3);
             }
         }
     }
 }
 
-/// An amount within the window of a report, per second.
+/// Turns an amount within the window of a report into a rate per second.
 fn rate(report: &NodeReport, amount: f64) -> f64 {
     if report.window.is_zero() { 0.0 } else { amount / report.window.as_secs_f64() }
 }
 
+/// The rates and latencies of the client requests in all these reports together.
 fn traffic(reports: &[&NodeReport]) -> Traffic {
-    let rates = |histogram: fn(&NodeReport) -> &Histogram| -> Vec<f64> {
-        let class = |class: usize| reports.iter().map(|report| rate(report, histogram(report)[class] as f64)).sum();
-        (0..=BOUNDS_US.len()).map(class).collect()
-    };
-    let (reads, writes) = (rates(|report| &report.requests.reads), rates(|report| &report.requests.writes));
+    let reads = rates_by_class(reports, |report| &report.requests.reads);
+    let writes = rates_by_class(reports, |report| &report.requests.writes);
     let all: Vec<f64> = reads.iter().zip(&writes).map(|(reads, writes)| reads + writes).collect();
     let errors = reports.iter().map(|report| rate(report, report.requests.errors as f64)).sum();
+
     Traffic {
-        all: requests(&all),
-        reads: requests(&reads),
-        writes: requests(&writes),
+        all: rate_and_latencies(&all),
+        reads: rate_and_latencies(&reads),
+        writes: rate_and_latencies(&writes),
         errors_per_second: rounded(errors),
     }
 }
 
-fn requests(rates: &[f64]) -> Requests {
-    let (p50_ms, p99_ms) = (quantile_ms(rates, 0.5), quantile_ms(rates, 0.99));
-    Requests { per_second: rounded(rates.iter().sum()), p50_ms, p99_ms }
+/// Adds up a latency histogram of each report. The result has the requests per second in each *class*, which is a range
+/// of latencies. [`BOUNDS_US`] has the upper bounds of all classes but the last, which has none.
+fn rates_by_class(reports: &[&NodeReport], histogram: fn(&NodeReport) -> &Histogram) -> Vec<f64> {
+    let rate_in = |class: usize| reports.iter().map(|report| rate(report, histogram(report)[class] as f64)).sum();
+    (0..=BOUNDS_US.len()).map(rate_in).collect()
 }
 
-/// A quantile of a histogram. Within its class it is interpolated, as `histogram_quantile` of Prometheus does.
-fn quantile_ms(rates: &[f64], share: f64) -> Option<f64> {
-    let up_to: Vec<f64> = (1..=rates.len()).map(|end| rates[..end].iter().sum()).collect();
-    let (class, part) = rondo_peers::quantile_place(&up_to, share)?;
-    let lower_us = class.checked_sub(1).map_or(0, |below| BOUNDS_US[below]);
-    let width_us = BOUNDS_US.get(class).map_or(0, |upper_us| upper_us - lower_us);
-    Some(rounded((lower_us as f64 + width_us as f64 * part) / 1e3))
+fn rate_and_latencies(rates: &[f64]) -> Requests {
+    Requests {
+        per_second: rounded(rates.iter().sum()),
+        p50_ms: quantile_ms(rates, 0.5),
+        p99_ms: quantile_ms(rates, 0.99),
+    }
 }
 
-/// The names with the most operations, and their rates.
+/// A quantile of a histogram. It is interpolated within its class, as Prometheus's `histogram_quantile` does.
+fn quantile_ms(rates: &[f64], quantile: f64) -> Option<f64> {
+    let cumulative: Vec<f64> = (1..=rates.len()).map(|end| rates[..end].iter().sum()).collect();
+    let (class, fraction_of_class) = rondo_peers::quantile_place(&cumulative, quantile)?;
+
+    let lower_us = if class == 0 { 0 } else { BOUNDS_US[class - 1] };
+    let width_us = match BOUNDS_US.get(class) {
+        Some(upper_us) => upper_us - lower_us,
+        // The last class has no upper bound, so its lower bound is reported.
+        None => 0,
+    };
+
+    let quantile_us = lower_us as f64 + width_us as f64 * fraction_of_class;
+    Some(rounded(quantile_us / 1e3))
+}
+
+/// The names with the most operations in all reports together, and their rates. `counts` selects the buckets, keys or
+/// access tokens of a report.
 fn hottest<'a, Name: Clone + Ord + 'a>(
     reports: &[&'a NodeReport],
     counts: fn(&NodeReport) -> &BTreeMap<Name, u64>,
@@ -174,12 +229,13 @@ fn hottest<'a, Name: Clone + Ord + 'a>(
             *sums.entry(name).or_default() += rate(report, *count as f64);
         }
     }
-    let mut sums = Vec::from_iter(sums);
-    sums.sort_by(|(_, one), (_, other)| other.total_cmp(one));
-    sums.into_iter().take(HOT_MAX).map(|(name, rate)| (name.clone(), rounded(rate)))
+
+    let mut ranking = Vec::from_iter(sums);
+    ranking.sort_by(|(_, one), (_, other)| other.total_cmp(one));
+    ranking.into_iter().take(HOT_MAX).map(|(name, rate)| (name.clone(), rounded(rate)))
 }
 
-fn work(reports: &[&NodeReport], partitions: u64) -> Work {
+fn background_work(reports: &[&NodeReport], partitions: u64) -> Work {
     Work {
         hints: job(reports, |report| report.hints),
         refill: job(reports, |report| report.refill),
@@ -195,31 +251,52 @@ fn sum(reports: &[&NodeReport], number: impl Fn(&NodeReport) -> u64) -> u64 {
     reports.iter().map(|report| number(report)).fold(0, u64::saturating_add)
 }
 
-/// The members work side by side, so the slowest one decides the time left.
+/// The progress of one kind of background work in the whole cluster. `backlog` selects that work in a report.
 fn job(reports: &[&NodeReport], backlog: fn(&NodeReport) -> Backlog) -> Job {
-    let seconds = |report: &&NodeReport| {
-        let per_second = rate(report, backlog(report).fallen as f64);
-        (per_second > 0.0).then(|| (backlog(report).left as f64 / per_second).ceil() as u64)
-    };
-    let times: Option<Vec<u64>> = reports.iter().filter(|report| backlog(report).left > 0).map(seconds).collect();
     Job {
         left: sum(reports, |report| backlog(report).left),
         total: sum(reports, |report| backlog(report).total),
-        eta_seconds: times.and_then(|times| times.into_iter().max()),
+        eta_seconds: seconds_left(reports, backlog),
     }
 }
 
-fn reaping(report: &NodeReport) -> Job {
-    let left = report.reaping_interval.saturating_sub(report.reaping_age).as_secs();
-    Job { left, total: report.reaping_interval.as_secs(), eta_seconds: (left > 0).then_some(left) }
+/// The members work in parallel, so the slowest one decides the time left. `None` if no work is left, or if a member
+/// makes no progress with its share.
+fn seconds_left(reports: &[&NodeReport], backlog: fn(&NodeReport) -> Backlog) -> Option<u64> {
+    let mut times = Vec::new();
+    for report in reports {
+        let Backlog { left, fallen, .. } = backlog(report);
+        if left == 0 {
+            continue;
+        }
+
+        let done_per_second = rate(report, fallen as f64);
+        if done_per_second <= 0.0 {
+            return None;
+        }
+        times.push((left as f64 / done_per_second).ceil() as u64);
+    }
+
+    times.into_iter().max()
 }
 
+/// Reaping is shown as the seconds until a member's next round.
+fn reaping(report: &NodeReport) -> Job {
+    let left = report.reaping_interval.saturating_sub(report.reaping_age).as_secs();
+    let eta_seconds = if left > 0 { Some(left) } else { None };
+    Job { left, total: report.reaping_interval.as_secs(), eta_seconds }
+}
+
+/// The progress of a backup of `total` partitions, which can pass through several members. `None` if none is running.
 fn backup(reports: &[&NodeReport], total: u64) -> Option<Job> {
     let age = reports.iter().filter_map(|report| Some(report.backup?.age)).max()?;
     let begun = sum(reports, |report| report.backup.map_or(0, |share| share.partitions.into()));
     let left = total.saturating_sub(begun);
+
+    // The remaining partitions are assumed to take as long as the others have so far.
     let seconds = age.as_secs_f64() * left as f64 / begun.max(1) as f64;
-    Some(Job { left, total, eta_seconds: (left > 0).then_some(seconds.ceil() as u64) })
+    let eta_seconds = if left > 0 { Some(seconds.ceil() as u64) } else { None };
+    Some(Job { left, total, eta_seconds })
 }
 
 /// Rounds to three decimal places.

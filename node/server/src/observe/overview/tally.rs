@@ -1,4 +1,8 @@
-//! Counts the operations of each bucket, key and access token, cheaply enough for every request.
+//! Estimates the number of operations on each bucket, key and access token, so that the console can show the busiest.
+//!
+//! Each worker has its own [`Tally`], and calls it for every operation. To keep that cheap, a busy worker records only
+//! a sample of its operations. The reporter empties all tallies every second, and the counts between two such moments
+//! are a [`Period`].
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -8,32 +12,35 @@ use parking_lot::Mutex;
 use rondo_api::reports::Hot;
 use rondo_storage::Key;
 
-/// This many operations of a period are all counted, so that low rates are exact.
+/// This many operations at the start of a period are all recorded, so that low rates are exact.
 const EXACT_MAX: u64 = 64;
-/// Of the further operations, one in this many is counted, with this weight.
+/// Of the further operations, one in this many is recorded, and stands for this many.
 const SAMPLED_ONE_IN: u64 = 64;
-/// Maximum number of buckets and of tokens in a period, and that of keys. A busy one is among the first that appear.
+/// The most buckets, and the most access tokens, in a period. Further ones are ignored, because a busy one is among the
+/// first that appear.
 const NAMES_MAX: usize = 64;
+/// The most keys in a period.
 const KEYS_MAX: usize = 256;
-/// Maximum number of each in a report.
+/// The most buckets, keys and access tokens in a report, for each of the three.
 const REPORTED_MAX: usize = 32;
-/// A key that was sampled less often may have been drawn by chance.
+/// A key is reported only if it was sampled this often. Otherwise it may have been drawn by chance.
 const KEY_SAMPLES_MIN: u64 = 3;
-/// 2⁶⁴ divided by the golden ratio. Its multiples spread evenly, and in no rhythm that a client could share.
+/// 2⁶⁴ divided by the golden ratio. Its multiples spread evenly over all values of a `u64`.
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The operations of one worker since the last [`take`](Self::take).
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
+    /// The number of all operations in this period, whether they were recorded or not.
     operations: AtomicU64,
     period: Mutex<Period>,
 }
 
-/// What one worker has sampled in one period.
+/// What one worker has recorded in one period.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Period {
     buckets: Counts<String>,
-    /// By row.
+    /// By the key of the row, which encodes the bucket and the key.
     keys: Counts<Vec<u8>>,
     tokens: Counts<String>,
 }
@@ -42,7 +49,9 @@ type Counts<Name> = BTreeMap<Name, Count>;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Count {
+    /// The estimated number of operations.
     operations: u64,
+    /// The number of recorded operations on which the estimate rests.
     samples: u64,
 }
 
@@ -54,20 +63,25 @@ impl Count {
 }
 
 impl Tally {
-    /// Counts an operation. Under load, that is nearly always one addition.
+    /// Counts an operation. Under load, this nearly always costs only one atomic addition.
     pub(crate) fn count(&self, bucket: &str, key: Option<&Key>, token: Option<&str>) {
-        let operations = match self.operations.fetch_add(1, Ordering::Relaxed) {
-            0..EXACT_MAX => 1,
-            number if number.wrapping_mul(SPREAD) < u64::MAX / SAMPLED_ONE_IN => SAMPLED_ONE_IN,
-            _ => return,
+        let number = self.operations.fetch_add(1, Ordering::Relaxed);
+        let weight = if number < EXACT_MAX {
+            1
+        } else if is_sampled(number) {
+            SAMPLED_ONE_IN
+        } else {
+            return;
         };
-        let (mut period, count) = (self.period.lock(), Count { operations, samples: 1 });
-        add(&mut period.buckets, bucket, count, NAMES_MAX);
+
+        let count = Count { operations: weight, samples: 1 };
+        let mut period = self.period.lock();
+        add_count(&mut period.buckets, bucket, count, NAMES_MAX);
         if let Some(key) = key {
-            add(&mut period.keys, &key.row()[..], count, KEYS_MAX);
+            add_count(&mut period.keys, &key.row()[..], count, KEYS_MAX);
         }
         if let Some(token) = token {
-            add(&mut period.tokens, token, count, NAMES_MAX);
+            add_count(&mut period.tokens, token, count, NAMES_MAX);
         }
     }
 
@@ -78,42 +92,58 @@ impl Tally {
     }
 }
 
-fn add<Name: ToOwned<Owned: Ord> + Ord + ?Sized>(
+/// Selects one in [`SAMPLED_ONE_IN`] operations by its number. A fixed interval would distort the counts of a client
+/// that repeats a pattern of requests, so the number is scrambled first.
+fn is_sampled(number: u64) -> bool {
+    number.wrapping_mul(SPREAD) < u64::MAX / SAMPLED_ONE_IN
+}
+
+/// Adds to the count of a name. A new name is ignored if there are already `names_max` names.
+fn add_count<Name: ToOwned<Owned: Ord> + Ord + ?Sized>(
     counts: &mut Counts<Name::Owned>,
     name: &Name,
     new: Count,
-    max: usize,
+    names_max: usize,
 ) {
     if let Some(count) = counts.get_mut(name) {
         count.add(new);
-    } else if counts.len() < max {
+    } else if counts.len() < names_max {
         counts.insert(name.to_owned(), new);
     }
 }
 
-/// The operations of the busiest buckets in these periods.
+/// The busiest buckets in these periods, with their operations.
 pub(super) fn busiest_buckets<'a>(periods: impl Iterator<Item = &'a Period>) -> BTreeMap<String, u64> {
     busiest(periods.map(|period| &period.buckets), 1).collect()
 }
 
-/// The same for keys and tokens.
+/// The busiest keys and access tokens in these periods, with their operations.
 pub(super) fn hottest<'a>(periods: impl Iterator<Item = &'a Period> + Clone) -> Hot {
-    let keys = busiest(periods.clone().map(|period| &period.keys), KEY_SAMPLES_MIN).filter_map(|(row, operations)| {
-        let key = Key::from_row(row.into()).ok()?;
-        Some(((key.bucket().to_owned(), key.key().to_owned()), operations))
-    });
-    Hot { keys: keys.collect(), tokens: busiest(periods.map(|period| &period.tokens), 1).collect() }
+    let mut keys = BTreeMap::new();
+    for (row, operations) in busiest(periods.clone().map(|period| &period.keys), KEY_SAMPLES_MIN) {
+        if let Ok(key) = Key::from_row(row.into()) {
+            keys.insert((key.bucket().to_owned(), key.key().to_owned()), operations);
+        }
+    }
+
+    let tokens = busiest(periods.map(|period| &period.tokens), 1).collect();
+    Hot { keys, tokens }
 }
 
+/// Adds up the counts of several periods, and returns the names with the most operations. A name that was sampled fewer
+/// than `samples_min` times is left out.
 fn busiest<'a, Name: Clone + Ord + 'a>(
-    all: impl Iterator<Item = &'a Counts<Name>>,
+    periods: impl Iterator<Item = &'a Counts<Name>>,
     samples_min: u64,
 ) -> impl Iterator<Item = (Name, u64)> {
     let mut sums = Counts::<&Name>::new();
-    all.flatten().for_each(|(name, count)| sums.entry(name).or_default().add(*count));
-    let mut sums = Vec::from_iter(sums.into_iter().filter(|(_, count)| count.samples >= samples_min));
-    sums.sort_by_key(|(_, count)| Reverse(count.operations));
-    sums.into_iter().take(REPORTED_MAX).map(|(name, count)| (name.clone(), count.operations))
+    for (name, count) in periods.flatten() {
+        sums.entry(name).or_default().add(*count);
+    }
+
+    let mut ranking = Vec::from_iter(sums.into_iter().filter(|(_, count)| count.samples >= samples_min));
+    ranking.sort_by_key(|(_, count)| Reverse(count.operations));
+    ranking.into_iter().take(REPORTED_MAX).map(|(name, count)| (name.clone(), count.operations))
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
-//! Turns the findings of the [monitor](rondo_gossip::health) into problems.
+//! Translates the findings of the [health monitor](rondo_gossip::health) into problems for the status of the cluster.
+//!
+//! The monitor watches this node's disk, process and network. A node *steps down* by handing its writes to other
+//! replicas. A *narrow path* is a route between two nodes that loses large packets.
 
 use rondo_gossip::health::Finding;
 use rondo_ring::View;
@@ -17,6 +20,7 @@ pub(super) fn problem(view: &View, finding: Finding) -> Problem {
         Finding::SlowDisk { sync_time, has_stepped_down: true } => Problem::DiskSlower { member, sync: sync_time },
         Finding::Stalls { percent } => Problem::Stalls { member, percent },
         Finding::AskedToStepDown => Problem::AskedToStepDown { member },
+        // The monitor names this node itself if the paths to all its peers are narrow.
         Finding::NarrowPath(node) if node == view.this() => Problem::Isolated { member },
         Finding::NarrowPath(node) => Problem::NarrowPath { peer: name_of(view, node) },
     }

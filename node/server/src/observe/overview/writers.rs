@@ -1,4 +1,8 @@
-//! Finds the node behind an entry of a vector clock. The entry names a storage instance, which is a random number.
+//! Finds the node behind an entry of a vector clock, so that an operator who inspects a key sees who wrote it.
+//!
+//! The entry names a storage instance, which is a random number. A member's own disk records the instances that it has
+//! used, but that is of no help once the member is down, wiped or removed. So every node also remembers, in memory, the
+//! instances that it sees the other members use.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,32 +14,35 @@ use rondo_storage::versions::ActorId;
 
 use super::{Overview, Reporter, others};
 
-/// Maximum number of instances that a node remembers. It is above the maximum number of members.
+/// The most instances that a node remembers. It is above the maximum number of members.
 const REMEMBERED_MAX: usize = 2048;
-/// How many of the instances that follow a remembered one are searched.
+/// How many instances are searched in the sequence that begins with a remembered one.
 const FOLLOWING_MAX: usize = 128;
-/// Maximum number of instances in one question.
+/// The most instances in one request.
 const ASKED_MAX: usize = 256;
 
-/// The instances that members have used, each with its member's name. A member's own disk has its history, but that is of no
-/// use once the member is down, wiped or removed.
+/// The storage instances that members have used, each with the member's name.
 #[derive(Default)]
-pub(super) struct Writers(Mutex<Remembered>);
+pub(super) struct Writers(Mutex<RememberedInstances>);
 
 #[derive(Default)]
-struct Remembered {
+struct RememberedInstances {
     names: BTreeMap<ActorId, String>,
-    /// Oldest first.
+    /// The keys of `names`, the oldest first.
     order: VecDeque<ActorId>,
 }
 
 impl Writers {
     /// Remembers this node's instances, and the one that each other member has last reported.
-    pub(super) fn observe(&self, store: &Store, view: &View) {
+    fn observe(&self, store: &Store, view: &View) {
         for member in view.topology().members() {
             if member.id == view.this() {
                 let starts = store.peer_disks().starts();
-                starts.instances().chain([store.actor()]).for_each(|instance| self.remember(instance, &member.name));
+                let current = store.actor();
+                for instance in starts.instances() {
+                    self.remember(instance, &member.name);
+                }
+                self.remember(current, &member.name);
             } else if let Some(reported) = store.peer_disks().last_reported(member.id) {
                 self.remember(reported.start.instance, &member.name);
             }
@@ -43,33 +50,50 @@ impl Writers {
     }
 
     fn remember(&self, instance: ActorId, name: &str) {
-        let Remembered { names, order } = &mut *self.0.lock();
-        if names.contains_key(&instance) {
+        let mut remembered = self.0.lock();
+        if remembered.names.contains_key(&instance) {
             return;
         }
-        if order.len() == REMEMBERED_MAX {
-            order.pop_front().and_then(|oldest| names.remove(&oldest));
+
+        if remembered.order.len() == REMEMBERED_MAX
+            && let Some(oldest) = remembered.order.pop_front()
+        {
+            remembered.names.remove(&oldest);
         }
-        names.insert(instance, name.into());
-        order.push_back(instance);
+
+        remembered.names.insert(instance, name.into());
+        remembered.order.push_back(instance);
     }
 
+    /// The names of the members that used these instances, for the instances that this node can attribute.
     fn names(&self, wanted: &BTreeSet<u64>) -> BTreeMap<u64, String> {
-        let mut found = BTreeMap::new();
+        let mut names = BTreeMap::new();
+
+        // A process changes its instance whenever it gives up a partition that it has written to. Each new instance is
+        // derived from the one before, so one remembered instance also identifies those that follow it.
         for (first, name) in &self.0.lock().names {
-            let following = instances_from(*first).take(FOLLOWING_MAX).map(|instance| instance.0);
-            found.extend(
-                following.filter(|instance| wanted.contains(instance)).map(|instance| (instance, name.clone())),
-            );
+            for instance in instances_from(*first).take(FOLLOWING_MAX) {
+                if wanted.contains(&instance.0) {
+                    names.insert(instance.0, name.clone());
+                }
+            }
         }
-        found
+
+        names
     }
 }
 
 impl Reporter {
+    /// Remembers the instances that the members use now.
+    pub(super) fn remember_writers(&self) {
+        if let Some(view) = self.view() {
+            self.writers.observe(&self.parts.store, &view);
+        }
+    }
+
     /// The names that this node knows for these instances.
     pub(super) fn known_writers(&self, instances: &[u64]) -> BTreeMap<u64, String> {
-        self.view().inspect(|view| self.writers.observe(&self.parts.store, view));
+        self.remember_writers();
         self.writers.names(&instances.iter().copied().collect())
     }
 }
@@ -77,14 +101,19 @@ impl Reporter {
 impl Overview<'_> {
     /// The names of the nodes that wrote under these instances, as far as any reachable member remembers them.
     pub async fn writers(&self, view: &View, instances: BTreeSet<ActorId>) -> BTreeMap<ActorId, String> {
-        let mut wanted: Vec<u64> = instances.into_iter().filter(|id| *id != ActorId::REGISTER).map(|id| id.0).collect();
+        // All versions in linearizable buckets have the actor `REGISTER`, which belongs to no node.
+        let of_nodes = instances.into_iter().filter(|instance| *instance != ActorId::REGISTER);
+        let mut wanted: Vec<u64> = of_nodes.map(|instance| instance.0).collect();
         let mut names = self.reporter.known_writers(&wanted);
+
+        // The other members are asked only for the instances that this node does not know.
         wanted.retain(|instance| !names.contains_key(instance));
         wanted.truncate(ASKED_MAX);
         if !wanted.is_empty() {
-            let answers = self.ask::<BTreeMap<u64, String>>(view, others(view), &Question::Writers(wanted)).await;
-            names.extend(answers.into_values().flatten());
+            let responses = self.ask::<BTreeMap<u64, String>>(view, others(view), &Question::Writers(wanted)).await;
+            names.extend(responses.into_values().flatten());
         }
+
         names.into_iter().map(|(instance, name)| (ActorId(instance), name)).collect()
     }
 }
