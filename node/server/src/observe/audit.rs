@@ -1,5 +1,12 @@
-//! The audit log: who asked this node to change the cluster, a bucket or an access token, or to delete many keys, from where,
-//! and what came of it. A thread appends the entries to a file of JSON lines, so that no request waits for the disk.
+//! The audit log. It records who asked this node to change the cluster, a bucket or an access token, or to delete many
+//! keys, from which address, and with which result.
+//!
+//! The log consists of three files of JSON lines in the data directory, one for each [`AuditFileKind`]. They are
+//! separate so that other entries cannot push out what administrators did. A file that reaches its size limit is
+//! renamed, and replaces the previous one.
+//!
+//! Each file has a thread that appends the entries, so that no request waits for the disk. If entries arrive too fast,
+//! some are left out, and the next line says how many.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -16,25 +23,31 @@ use serde::Serialize;
 use crate::base::rate_limit::RateLimits;
 use crate::time::SystemClock;
 
-/// The name of a file, and of the one before it.
-type Names = (&'static str, &'static str);
-const OF_ADMINS: Names = ("audit.jsonl", "audit.1.jsonl");
-/// Others have files of their own, so that they cannot push out what administrators did.
-const OF_STRANGERS: Names = ("audit-refused.jsonl", "audit-refused.1.jsonl");
-const OF_DELETES: Names = ("audit-deletes.jsonl", "audit-deletes.1.jsonl");
+/// The names of one file of the log.
+#[derive(Clone, Copy)]
+struct FileNames {
+    current: &'static str,
+    /// The name that the file gets when it is full.
+    previous: &'static str,
+}
+
+const ADMIN_FILES: FileNames = FileNames { current: "audit.jsonl", previous: "audit.1.jsonl" };
+const REFUSED_FILES: FileNames = FileNames { current: "audit-refused.jsonl", previous: "audit-refused.1.jsonl" };
+const DELETE_FILES: FileNames = FileNames { current: "audit-deletes.jsonl", previous: "audit-deletes.1.jsonl" };
+
 /// A file of this size becomes the previous one.
 const BYTES_MAX: u64 = 32 << 20;
-/// Maximum number of entries that wait for the disk. Further ones are only counted.
+/// The most entries that wait for the disk. Further ones are only counted.
 const WAITING_MAX: usize = 4_096;
-/// Requests of strangers that are noted in a second. Further ones are only counted.
-const STRANGERS_PER_SECOND: u64 = 1;
+/// The most refused requests that are recorded in a second. Further ones are only counted.
+const REFUSED_PER_SECOND: u64 = 1;
 
 /// A request for an administrative action, and its outcome.
 #[derive(Clone, Debug, Serialize)]
 pub struct AuditEntry<'a> {
     /// Address of the client.
     pub client: &'a str,
-    /// Name of the access token. `None` if it had none, or an invalid one.
+    /// Name of the access token. `None` if the request had no token, or an invalid one.
     pub token: Option<&'a str>,
     /// Method and path of the request.
     pub action: &'a str,
@@ -49,7 +62,7 @@ pub struct AuditEntry<'a> {
     pub deleted: Option<u64>,
     /// Status of the response. `None` if the client did not wait for it.
     pub status: Option<u16>,
-    /// Id of the request.
+    /// ID of the request.
     pub request_id: &'a str,
     /// The file for the entry.
     #[serde(skip)]
@@ -69,45 +82,50 @@ pub enum AuditFileKind {
 
 /// The audit log of this node.
 pub(crate) struct AuditLog {
-    of_admins: AuditFile,
-    of_strangers: AuditFile,
-    of_deletes: AuditFile,
+    admins: AuditFile,
+    refused: AuditFile,
+    deletes: AuditFile,
 }
 
 impl AuditLog {
-    /// Starts the threads that continue the files in a data directory.
+    /// Starts the threads that append to the files in a data directory.
     pub(crate) fn open(directory: &Path, node_name: &str) -> io::Result<Self> {
-        let open = |names, rate| {
-            let (lines, received) = sync_channel(WAITING_MAX);
-            let writer = Writer { directory: directory.into(), names, file: None };
-            std::thread::Builder::new().name("audit".into()).spawn(move || writer.run(&received))?;
-            io::Result::Ok(AuditFile::new(node_name, lines, rate))
-        };
-        let of_strangers = open(OF_STRANGERS, RateLimits::of_requests(STRANGERS_PER_SECOND))?;
-        let of_deletes = open(OF_DELETES, RateLimits::default())?;
-        Ok(Self { of_admins: open(OF_ADMINS, RateLimits::default())?, of_strangers, of_deletes })
+        let refused_limit = RateLimits::of_requests(REFUSED_PER_SECOND);
+        let refused = AuditFile::open(directory, REFUSED_FILES, node_name, refused_limit)?;
+        let deletes = AuditFile::open(directory, DELETE_FILES, node_name, RateLimits::default())?;
+        let admins = AuditFile::open(directory, ADMIN_FILES, node_name, RateLimits::default())?;
+        Ok(Self { admins, refused, deletes })
     }
 
     /// Adds an entry. Never waits for the disk.
     pub(crate) fn note(&self, entry: &AuditEntry<'_>, now: Now) {
         match entry.file {
-            AuditFileKind::Admins => self.of_admins.note(entry, now),
-            AuditFileKind::Strangers => self.of_strangers.note(entry, now),
-            AuditFileKind::Deletes => self.of_deletes.note(entry, now),
+            AuditFileKind::Admins => self.admins.note(entry, now),
+            AuditFileKind::Strangers => self.refused.note(entry, now),
+            AuditFileKind::Deletes => self.deletes.note(entry, now),
         }
     }
 }
 
-/// Takes the entries for one file.
+/// Encodes the entries for one file, and passes them to its [`Writer`].
 struct AuditFile {
     node: String,
     lines: SyncSender<Vec<u8>>,
-    /// Entries since the last one that were only counted.
+    /// The number of entries that were left out since the last line.
     omitted: AtomicU64,
     rate: RateLimits,
 }
 
 impl AuditFile {
+    /// Starts the thread that writes the file.
+    fn open(directory: &Path, names: FileNames, node_name: &str, rate: RateLimits) -> io::Result<Self> {
+        let (sender, receiver) = sync_channel(WAITING_MAX);
+        let writer = Writer { directory: directory.into(), names, file: None };
+        std::thread::Builder::new().name("audit".into()).spawn(move || writer.run(&receiver))?;
+
+        Ok(Self::new(node_name, sender, rate))
+    }
+
     fn new(node_name: &str, lines: SyncSender<Vec<u8>>, rate: RateLimits) -> Self {
         Self { node: node_name.into(), lines, omitted: AtomicU64::new(0), rate }
     }
@@ -117,25 +135,38 @@ impl AuditFile {
             self.omitted.fetch_add(1, Ordering::Relaxed);
             return;
         }
-        #[derive(Serialize)]
-        struct Line<'a> {
-            at: String,
-            node: &'a str,
-            #[serde(flatten)]
-            entry: &'a AuditEntry<'a>,
-            /// Entries before this one that were left out.
-            #[serde(skip_serializing_if = "is_zero")]
-            omitted: u64,
-        }
-        let (at, omitted) = (rfc3339(SystemClock.now_us()), self.omitted.swap(0, Ordering::Relaxed));
+
+        let at = rfc3339(SystemClock.now_us());
+        let omitted = self.omitted.swap(0, Ordering::Relaxed);
         let line = Line { at, node: &self.node, entry, omitted };
-        let text = serde_json::to_string(&line).expect("invariant: an entry can be encoded as JSON");
-        let mut text = rondo_text::printable_lines(&text).into_owned().into_bytes();
-        text.push(b'\n');
-        if self.lines.try_send(text).is_err() {
+
+        if self.lines.try_send(line.encode()).is_err() {
+            // This entry is left out too, and so is the count that its line would have reported.
             self.omitted.fetch_add(omitted + 1, Ordering::Relaxed);
             tracing::warn!(action = entry.action, token = entry.token, "the disk is too slow for the audit log");
         }
+    }
+}
+
+/// One line of a file.
+#[derive(Serialize)]
+struct Line<'a> {
+    at: String,
+    node: &'a str,
+    #[serde(flatten)]
+    entry: &'a AuditEntry<'a>,
+    /// The number of entries that were left out before this one.
+    #[serde(skip_serializing_if = "is_zero")]
+    omitted: u64,
+}
+
+impl Line<'_> {
+    /// The line as JSON, with all control characters escaped, and with its line end.
+    fn encode(&self) -> Vec<u8> {
+        let json = serde_json::to_string(self).expect("invariant: an entry can be encoded as JSON");
+        let mut bytes = rondo_text::printable_lines(&json).into_owned().into_bytes();
+        bytes.push(b'\n');
+        bytes
     }
 }
 
@@ -144,18 +175,27 @@ fn is_zero(count: &u64) -> bool {
     *count == 0
 }
 
-/// Writes the file, on a thread of its own.
+/// Writes one file, on a thread of its own.
 struct Writer {
     directory: PathBuf,
-    names: Names,
-    /// The open file and its size. `None` at the start and after an error.
-    file: Option<(File, u64)>,
+    names: FileNames,
+    /// `None` before the first write, and after an error.
+    file: Option<OpenFile>,
+}
+
+struct OpenFile {
+    handle: File,
+    bytes: u64,
 }
 
 impl Writer {
     fn run(mut self, lines: &Receiver<Vec<u8>>) {
         while let Ok(mut text) = lines.recv() {
-            lines.try_iter().for_each(|line| text.extend_from_slice(&line));
+            // All the lines that are waiting share one write and one sync.
+            for line in lines.try_iter() {
+                text.extend_from_slice(&line);
+            }
+
             if let Err(error) = self.write(&text) {
                 self.file = None;
                 tracing::error!(%error, "cannot write the audit log; {} bytes were lost", text.len());
@@ -164,21 +204,32 @@ impl Writer {
     }
 
     fn write(&mut self, text: &[u8]) -> io::Result<()> {
-        let (path, previous) = (self.directory.join(self.names.0), self.directory.join(self.names.1));
-        if self.file.as_ref().is_some_and(|(_, bytes)| *bytes >= BYTES_MAX) {
-            fs::rename(&path, previous)?;
+        let path = self.directory.join(self.names.current);
+
+        let is_full = self.file.as_ref().is_some_and(|file| file.bytes >= BYTES_MAX);
+        if is_full {
+            fs::rename(&path, self.directory.join(self.names.previous))?;
             self.file = None;
         }
-        if self.file.is_none() {
-            let file = OpenOptions::new().create(true).append(true).mode(0o600).open(&path)?;
-            let bytes = file.metadata()?.len();
-            self.file = Some((file, bytes));
-        }
-        let Some((file, bytes)) = &mut self.file else { return Ok(()) };
-        file.write_all(text)?;
-        file.sync_data()?;
-        *bytes += text.len() as u64;
+
+        let file = match &mut self.file {
+            Some(file) => file,
+            None => self.file.insert(OpenFile::open(&path)?),
+        };
+
+        file.handle.write_all(text)?;
+        file.handle.sync_data()?;
+        file.bytes += text.len() as u64;
         Ok(())
+    }
+}
+
+impl OpenFile {
+    /// Opens a file for appending. If it has to be created, only its owner may read and write it.
+    fn open(path: &Path) -> io::Result<Self> {
+        let handle = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
+        let bytes = handle.metadata()?.len();
+        Ok(Self { handle, bytes })
     }
 }
 
@@ -201,7 +252,7 @@ mod tests {
             deleted: None,
             file: AuditFileKind::Admins,
         };
-        let mut writer = Writer { directory: directory.path().into(), names: OF_ADMINS, file: None };
+        let mut writer = Writer { directory: directory.path().into(), names: ADMIN_FILES, file: None };
         let (lines, received) = sync_channel(4);
         let log = AuditFile::new("n1", lines, RateLimits::of_requests(1));
         let now = Duration::from_secs(9);
@@ -209,16 +260,16 @@ mod tests {
         received.recv().unwrap();
         log.note(&entry(202), 2 * now);
         writer.write(&received.recv().unwrap()).unwrap();
-        let text = fs::read_to_string(directory.path().join(OF_ADMINS.0)).unwrap();
+        let text = fs::read_to_string(directory.path().join(ADMIN_FILES.current)).unwrap();
         let line: serde_json::Value = serde_json::from_str(text.trim_end()).unwrap();
         assert_eq!((&line["node"], &line["token"], &line["omitted"]), (&"n1".into(), &"ops".into(), &3.into()));
         assert_eq!((&line["status"], &line["body"]), (&202.into(), &"{\"node\":\"n2\"}".into()));
 
-        writer.file.as_mut().unwrap().1 = BYTES_MAX;
+        writer.file.as_mut().unwrap().bytes = BYTES_MAX;
         log.note(&entry(409), 3 * now);
         writer.write(&received.recv().unwrap()).unwrap();
-        assert_eq!(fs::read_to_string(directory.path().join(OF_ADMINS.1)).unwrap(), text);
-        let text = fs::read_to_string(directory.path().join(OF_ADMINS.0)).unwrap();
+        assert_eq!(fs::read_to_string(directory.path().join(ADMIN_FILES.previous)).unwrap(), text);
+        let text = fs::read_to_string(directory.path().join(ADMIN_FILES.current)).unwrap();
         assert!(text.contains("409") && !text.contains("omitted"), "{text}");
     }
 }

@@ -1,4 +1,7 @@
-//! Metrics of the store and of the peer connections.
+//! Exports the Prometheus metrics of the store, its engine, this node's health, and the connections to other nodes.
+//!
+//! `lifecycle/start.rs` registers them once. The components keep their own counters, and the collectors here read them
+//! whenever the metrics are requested.
 
 use std::fmt::{self, Debug};
 use std::sync::Arc;
@@ -7,25 +10,25 @@ use std::time::Duration;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Unit;
 use rondo_metrics::{Metrics, gauge, gauges, total};
-use rondo_peers::{Cause, ClassCounters, Network, TrafficClass};
-use rondo_ring::NodeId;
+use rondo_peers::{Cause, ClassCounters, Network, PeerStats, TrafficClass};
 use rondo_storage::engine::EngineStatus;
 use rondo_storage::store::{Store, StoreStatus};
 
 use crate::membership::{Membership, NodeHealth};
 use crate::request::disk::Disk;
 
-/// Name, help and value of a counter of the store.
+/// A counter of the store: its name, its help text, and the function that reads its value.
 type StoreCounter = (&'static str, &'static str, fn(&StoreStatus) -> u64);
-/// Name, help and value of a gauge of the store.
+/// A gauge of the store, in the same form.
 type StoreGauge = (&'static str, &'static str, fn(&StoreStatus) -> f64);
-/// Name, help and value of a counter of a traffic class.
+/// A counter of one class of traffic to one peer, in the same form.
 type ClassCounter = (&'static str, &'static str, fn(&ClassCounters) -> u64);
 
-const COUNTERS: [StoreCounter; 13] = [
+const STORE_COUNTERS: [StoreCounter; 13] = [
     ("store_updates", "Client writes queued", |s| s.updates_total),
     ("store_merges", "Replica writes queued", |s| s.merges_total),
     ("store_merges_unchanged", "Replica writes that changed nothing", |s| s.merges_unchanged_total),
@@ -41,7 +44,7 @@ const COUNTERS: [StoreCounter; 13] = [
     ("hints_lost", "Hints dropped because they were damaged", |s| s.hints_lost_total),
 ];
 
-const GAUGES: [StoreGauge; 11] = [
+const STORE_GAUGES: [StoreGauge; 11] = [
     ("store_untrusted_partitions", "Partitions whose reads do not count yet", |s| s.untrusted_partitions as f64),
     ("store_quarantined_engines", "Engines that were damaged as a whole and moved aside", |s| {
         s.quarantined_engines as f64
@@ -71,29 +74,33 @@ const CLASS_COUNTERS: [ClassCounter; 7] = [
     ("peer_timed_out", "Operations without a reply in time", |c| c.timed_out),
 ];
 
-/// Registers these metrics.
+/// Registers the metrics of the store, of the peer connections, and of this node's health.
 pub(crate) fn register(metrics: &Metrics, store: &Arc<Store>, network: &Arc<Network>, membership: &Membership) {
     metrics.register(StoreMetrics(store.clone()));
     metrics.register(PeerMetrics { network: network.clone(), membership: membership.clone() });
     metrics.register(HealthMetrics(membership.health.clone()));
 }
 
-/// Registers the counter of hedged reads. The drivers increment it.
+/// Registers the counter of hedged reads, and returns it for the request drivers to increment.
 pub(crate) fn register_hedges(metrics: &Metrics) -> Arc<AtomicU64> {
     let hedged_total = Arc::new(AtomicU64::new(0));
-    let read = hedged_total.clone();
+
+    let counter = hedged_total.clone();
     let help = "Reads that asked an additional replica because another one was late";
-    metrics.register_total("hedged_reads", help, move || read.load(Ordering::Relaxed));
+    metrics.register_total("hedged_reads", help, move || counter.load(Ordering::Relaxed));
+
     hedged_total
 }
 
 /// Registers the metrics of the disk threads.
 pub(crate) fn register_disk(metrics: &Metrics, disk: &Arc<Disk>) {
-    let (jobs, refused) = (disk.clone(), disk.clone());
+    let threads = disk.clone();
     let help = "Reads and writes of keys that had to wait for the disk";
-    metrics.register_total("disk_jobs", help, move || jobs.jobs_total());
+    metrics.register_total("disk_jobs", help, move || threads.jobs_total());
+
+    let threads = disk.clone();
     let help = "Disk jobs refused because the disk was slow or too many jobs waited for it";
-    metrics.register_total("disk_jobs_refused", help, move || refused.refused_total());
+    metrics.register_total("disk_jobs_refused", help, move || threads.refused_total());
 }
 
 /// Metrics of the store and its engine, all read from one status.
@@ -108,12 +115,14 @@ impl Debug for StoreMetrics {
 impl Collector for StoreMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let status = self.0.status();
-        for (name, help, read) in COUNTERS {
+
+        for (name, help, read) in STORE_COUNTERS {
             total(&mut encoder, name, help, read(&status))?;
         }
-        for (name, help, read) in GAUGES {
+        for (name, help, read) in STORE_GAUGES {
             gauge(&mut encoder, name, help, None, read(&status))?;
         }
+
         encode_engine(&mut encoder, &status.engine)
     }
 }
@@ -131,11 +140,14 @@ fn encode_engine(encoder: &mut DescriptorEncoder<'_>, status: &EngineStatus) -> 
     ] {
         total(encoder, name, help, value)?;
     }
+
     let stalled = Duration::from_millis(status.stall_ms_total);
     total_time(encoder, "engine_stall", "Time the writer waited for flushes and compactions", stalled)?;
     total_time(encoder, "engine_fsync", "Time spent in completed syncs of the commit log", status.fsync_time_total)?;
+
     let help = "Age of the commit log's write or sync in progress, or 0";
     gauge(encoder, "engine_log_wait", help, Some(&Unit::Seconds), status.log_wait.as_secs_f64())?;
+
     let bytes = Some(&Unit::Bytes);
     for (name, help, unit, value) in [
         ("engine_memtable", "Size of the memtables", bytes, status.memtable_bytes),
@@ -149,7 +161,7 @@ fn encode_engine(encoder: &mut DescriptorEncoder<'_>, status: &EngineStatus) -> 
     Ok(())
 }
 
-/// Metrics of the verdict on this node.
+/// Metrics from this node's health monitor.
 struct HealthMetrics(Arc<NodeHealth>);
 
 impl Debug for HealthMetrics {
@@ -172,10 +184,11 @@ impl Collector for HealthMetrics {
 /// Writes a counter of seconds.
 fn total_time(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, time: Duration) -> fmt::Result {
     let counter = ConstCounter::new(time.as_secs_f64());
-    counter.encode(encoder.encode_descriptor(name, help, Some(&Unit::Seconds), counter.metric_type())?)
+    let metric = encoder.encode_descriptor(name, help, Some(&Unit::Seconds), counter.metric_type())?;
+    counter.encode(metric)
 }
 
-/// Metrics of the peer connections, by the peer's name and traffic class.
+/// Metrics of the peer connections, by the peer's name and the class of traffic. The label for the class is `lane`.
 struct PeerMetrics {
     network: Arc<Network>,
     membership: Membership,
@@ -187,44 +200,72 @@ impl Debug for PeerMetrics {
     }
 }
 
+/// The statistics of the connections to one peer, with the values of its labels.
+struct LabelledPeer<'a> {
+    name: String,
+    id: String,
+    stats: &'a PeerStats,
+}
+
 impl Collector for PeerMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let known = self.network.health().all();
+        let all_stats = self.network.health().all();
         let members = self.membership.now().members.clone();
-        let name = |node: &NodeId| members.iter().find(|member| member.id == *node).map(|member| member.name.clone());
-        // A node that is no member has no name.
-        let peers: Vec<_> =
-            known.iter().filter_map(|(node, stats)| Some((name(node)?, node.to_string(), stats))).collect();
-        for (name, help, read) in CLASS_COUNTERS {
-            let total = ConstCounter::new(0_u64);
-            let mut family = encoder.encode_descriptor(name, help, None, total.metric_type())?;
-            for (peer, id, stats) in &peers {
-                for class in TrafficClass::ALL {
-                    let labels = [("peer", peer.as_str()), ("lane", class.name()), ("node", id.as_str())];
-                    let value = ConstCounter::new(read(&stats.counters(class)));
-                    value.encode(family.encode_family(&labels)?)?;
-                }
+
+        let mut peers = Vec::new();
+        for (node, stats) in all_stats.iter() {
+            // A node that is not a member has no name, and is left out.
+            if let Some(member) = members.iter().find(|member| member.id == *node) {
+                peers.push(LabelledPeer { name: member.name.clone(), id: node.to_string(), stats });
             }
         }
-        let seconds = Some(&Unit::Seconds);
-        for (name, help, share) in [
-            ("peer_latency_p50", "Median time until a peer answers, in the last 2 to 4 minutes", 0.5),
-            ("peer_latency_p99", "99th percentile of that time", 0.99),
-        ] {
-            let latencies = peers.iter().flat_map(|(peer, _, stats)| {
-                [TrafficClass::Read, TrafficClass::Write].map(|class| {
-                    let labels = [("peer", peer.as_str()), ("lane", class.name())];
-                    (labels, stats.latencies(class, stats.now()).quantile_ms(share) / 1e3)
-                })
-            });
-            gauges(&mut encoder, name, help, seconds, latencies)?;
-        }
-        let refused = ConstCounter::new(0_u64);
-        let help = "Peer handshakes refused, by either side";
-        let mut family = encoder.encode_descriptor("peer_refused", help, None, refused.metric_type())?;
-        for cause in Cause::ALL {
-            ConstCounter::new(self.network.refused(cause)).encode(family.encode_family(&[("cause", cause.name())])?)?;
-        }
-        Ok(())
+
+        encode_peer_counters(&mut encoder, &peers)?;
+        encode_peer_latencies(&mut encoder, &peers)?;
+        encode_refused_handshakes(&mut encoder, &self.network)
     }
+}
+
+fn encode_peer_counters(encoder: &mut DescriptorEncoder<'_>, peers: &[LabelledPeer<'_>]) -> fmt::Result {
+    for (name, help, read) in CLASS_COUNTERS {
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+
+        for peer in peers {
+            for class in TrafficClass::ALL {
+                let labels = [("peer", peer.name.as_str()), ("lane", class.name()), ("node", peer.id.as_str())];
+                let counter = ConstCounter::new(read(&peer.stats.counters(class)));
+                counter.encode(family.encode_family(&labels)?)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn encode_peer_latencies(encoder: &mut DescriptorEncoder<'_>, peers: &[LabelledPeer<'_>]) -> fmt::Result {
+    for (name, help, quantile) in [
+        ("peer_latency_p50", "Median time until a peer answers, in the last 2 to 4 minutes", 0.5),
+        ("peer_latency_p99", "99th percentile of that time", 0.99),
+    ] {
+        let latencies = peers.iter().flat_map(|peer| {
+            [TrafficClass::Read, TrafficClass::Write].map(|class| {
+                let labels = [("peer", peer.name.as_str()), ("lane", class.name())];
+                let latency_ms = peer.stats.latencies(class, peer.stats.now()).quantile_ms(quantile);
+                (labels, latency_ms / 1e3)
+            })
+        });
+        gauges(encoder, name, help, Some(&Unit::Seconds), latencies)?;
+    }
+    Ok(())
+}
+
+fn encode_refused_handshakes(encoder: &mut DescriptorEncoder<'_>, network: &Network) -> fmt::Result {
+    let help = "Peer handshakes refused, by either side";
+    let mut family = encoder.encode_descriptor("peer_refused", help, None, MetricType::Counter)?;
+
+    for cause in Cause::ALL {
+        let labels = [("cause", cause.name())];
+        let counter = ConstCounter::new(network.refused(cause));
+        counter.encode(family.encode_family(&labels)?)?;
+    }
+    Ok(())
 }

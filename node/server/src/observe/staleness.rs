@@ -1,8 +1,13 @@
-//! Estimates how stale reads are: the model of `rondo_coordinator::staleness` over this node's own measurements.
+//! Estimates how stale reads with small quorums are, for `GET /v1/staleness`.
 //!
-//! The node measures the round trips of reads and of merges. Those of merges include the commit at the other replica. A
-//! one-way delay is taken to be half a round trip of a read. The rest of a merge's round trip is the time until the
-//! write can be read there. docs/internals/staleness.md lists the other assumptions.
+//! The method is Probabilistically Bounded Staleness (Bailis et al., VLDB 2012). Each *trial* of a Monte Carlo
+//! simulation draws four delays for every replica: those of a write, its acknowledgement, a read, and its response.
+//! `rondo_coordinator::staleness` then counts the trials in which the read sees the write. This file draws the delays
+//! from the latencies that this node has measured.
+//!
+//! A node can measure only round trips. So the one-way delay to a replica is taken to be half the round trip of a read.
+//! The rest of a write's round trip, which includes the commit, is the time until the write can be read there.
+//! docs/internals/staleness.md lists the other assumptions.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -19,7 +24,7 @@ use rondo_coordinator::staleness::{Delays, ReadsFrom, Staleness, Trials};
 use rondo_peers::{Latencies, LatencyWindow, Network, TrafficClass};
 use rondo_ring::NodeId;
 
-/// Minimum number of writes measured per replica. A 99.9th percentile of fewer would mean nothing.
+/// Minimum number of writes measured per replica. A 99.9th percentile of fewer writes would mean nothing.
 pub const SAMPLES_MIN: u64 = 1_000;
 /// Minimum number of reads measured per replica. With fewer, its one-way delay counts as zero, and writes seem to
 /// arrive only with their acknowledgement. That makes the estimate pessimistic.
@@ -30,9 +35,10 @@ const TRIALS: usize = 20_000;
 const WAIT_TRIALS: usize = 4_000;
 /// Fixed seed, so that the same measurements give the same estimate.
 const SEED: u64 = 2012;
-/// Ages of a write for which the probability is given, ms.
+/// The ages of a write, in milliseconds, for which the probability that a read sees it is given.
 pub const AGES_MS: [f64; 10] = [0.0, 1.0, 2.0, 5.0, 10.0, 25.0, 50.0, 100.0, 250.0, 1_000.0];
-/// Up to this r and w, all pairs are estimated. Of the larger ones, only those whose quorums need not overlap.
+/// All pairs of R and W up to this value are estimated. Larger pairs are estimated only if R + W ≤ N, because
+/// otherwise their quorums always overlap.
 const QUORUM_MAX: usize = 2;
 /// How long a report is reused. Frequent requests therefore cost no more than one a second.
 const REUSE_FOR: Duration = Duration::from_secs(1);
@@ -48,13 +54,13 @@ pub struct Report {
     pub window: Duration,
     /// Replicas with too few measured writes. If there are any, nothing is estimated.
     pub too_few: Vec<(NodeId, u64)>,
-    /// Estimates in the order of r, then w.
+    /// The estimates, sorted by R and then by W.
     pub estimates: Vec<Estimate>,
-    /// How long a request waits for 1 to n replicas. Empty like `estimates`.
+    /// How long a request waits for 1 to N replicas. Empty if `estimates` is.
     pub waits: Vec<QuorumWait>,
 }
 
-/// The estimate for one r and w.
+/// The estimate for one R and W.
 #[derive(Clone, Debug)]
 pub struct Estimate {
     /// Replicas that a read waits for.
@@ -63,7 +69,7 @@ pub struct Estimate {
     pub w: usize,
     /// Probability that a read sees a write, for each age in [`AGES_MS`].
     pub p_consistent: [f64; AGES_MS.len()],
-    /// Age of a write from which on 99.9 % of the reads see it, ms.
+    /// The time after a write until 99.9 % of reads see it, in milliseconds.
     pub t_999_ms: f64,
 }
 
@@ -82,33 +88,43 @@ impl Estimator {
         Self { network, commits: Mutex::default(), last: tokio::sync::Mutex::default() }
     }
 
-    /// A histogram in which one worker records its commit times.
+    /// Creates a histogram in which one worker records its commit times.
     pub(crate) fn shard(&self) -> Arc<LatencyWindow> {
         let shard = Arc::new(LatencyWindow::default());
         self.commits.lock().push(shard.clone());
         shard
     }
 
-    /// Returns a report that is at most a second old. A new one takes another thread some milliseconds.
+    /// Returns a report that is at most a second old. `this` is this node, and `others` are the other members.
     pub(crate) async fn report(&self, this: NodeId, others: &[NodeId], n: usize, now: Now) -> Arc<Report> {
         let mut last = self.last.lock().await;
-        if let Some((_, report)) = last.get(&n).filter(|(made, _)| now < *made + REUSE_FOR) {
+        if let Some((made_at, report)) = last.get(&n)
+            && now < *made_at + REUSE_FOR
+        {
             return report.clone();
         }
-        let own = Latencies::of(self.commits.lock().iter().map(|shard| &**shard), now);
-        let own = ReplicaLatencies { node: this, writes: own, reads: Latencies::none() };
-        let others: Vec<_> = others.iter().map(|&node| self.replica(node, now)).collect();
+
+        let commits = Latencies::of(self.commits.lock().iter().map(|shard| &**shard), now);
+        let own = ReplicaLatencies { node: this, writes: commits, reads: Latencies::none() };
+        let others: Vec<_> = others.iter().map(|&node| self.latencies_of(node, now)).collect();
         let window = LatencyWindow::window(now);
-        let making = rondo_host::spawn_blocking(move || report(own, others, n, window));
-        let report = Arc::new(making.await.expect("invariant: the model does not panic"));
+
+        // The trials take some milliseconds, so they run on another thread.
+        let task = rondo_host::spawn_blocking(move || report(own, others, n, window));
+        let report = Arc::new(task.await.expect("invariant: the model does not panic"));
+
         last.insert(n, (now, report.clone()));
         report
     }
 
-    fn replica(&self, node: NodeId, now: Now) -> ReplicaLatencies {
-        let stats = self.network.health().get(node);
-        let times = |class| stats.as_ref().map_or_else(Latencies::none, |stats| stats.latencies(class, now));
-        ReplicaLatencies { node, writes: times(TrafficClass::Write), reads: times(TrafficClass::Read) }
+    fn latencies_of(&self, node: NodeId, now: Now) -> ReplicaLatencies {
+        let Some(stats) = self.network.health().get(node) else {
+            return ReplicaLatencies { node, writes: Latencies::none(), reads: Latencies::none() };
+        };
+
+        let writes = stats.latencies(TrafficClass::Write, now);
+        let reads = stats.latencies(TrafficClass::Read, now);
+        ReplicaLatencies { node, writes, reads }
     }
 }
 
@@ -118,65 +134,126 @@ struct ReplicaLatencies {
     node: NodeId,
     /// Time until this node knew that a write it coordinated was durable at the replica.
     writes: Latencies,
-    /// Time until this node had the answer to a read. Empty for the local store.
+    /// Time until this node had the response to a read. Empty for the local store.
     reads: Latencies,
 }
 
 impl ReplicaLatencies {
-    fn has_too_few(&self) -> bool {
+    fn has_too_few_writes(&self) -> bool {
         self.writes.count() < SAMPLES_MIN
     }
 }
 
+/// Runs the simulations, if this node and N − 1 others have enough measured writes.
 fn report(own: ReplicaLatencies, mut others: Vec<ReplicaLatencies>, n: usize, window: Duration) -> Report {
+    // In a cluster with fewer than N nodes, every node is a replica.
     let n = n.min(1 + others.len());
+
+    // Only the N − 1 other nodes with the most measured writes have to reach the minimum.
     others.sort_by_key(|other| (Reverse(other.writes.count()), other.node));
-    let fewest = others[..n - 1].iter().chain([&own]).map(|replica| replica.writes.count()).min();
-    let samples = fewest.unwrap_or_default();
-    let too_few = |replica: &&ReplicaLatencies| samples < SAMPLES_MIN && replica.has_too_few();
-    let too_few = [&own].into_iter().chain(&others).filter(too_few).map(|r| (r.node, r.writes.count())).collect();
-    others.retain(|other| !other.has_too_few());
-    let known = (samples >= SAMPLES_MIN).then(|| (estimates(&own, &others, n), waits(&own, &others, n)));
-    let (estimates, waits) = known.unwrap_or_default();
-    Report { n, samples, window, too_few, estimates, waits }
+    let best_measured = others[..n - 1].iter().map(|other| other.writes.count());
+    let samples = best_measured.fold(own.writes.count(), u64::min);
+
+    if samples < SAMPLES_MIN {
+        let all = std::iter::once(&own).chain(&others);
+        let lacking = all.filter(|replica| replica.has_too_few_writes());
+        let too_few = lacking.map(|replica| (replica.node, replica.writes.count())).collect();
+        return Report { n, samples, window, too_few, estimates: Vec::new(), waits: Vec::new() };
+    }
+
+    others.retain(|other| !other.has_too_few_writes());
+    let estimates = estimates(&own, &others, n);
+    let waits = waits(&own, &others, n);
+    Report { n, samples, window, too_few: Vec::new(), estimates, waits }
 }
 
-/// A write goes to all replicas, and waits for the fastest w. A read has its own copy, and waits for r − 1 others.
+/// Simulates how long a read and a write wait for 1 to N replicas.
 fn waits(own: &ReplicaLatencies, others: &[ReplicaLatencies], n: usize) -> Vec<QuorumWait> {
     let mut random = SmallRng::seed_from_u64(SEED);
-    let mut turn: Vec<&ReplicaLatencies> = others.iter().collect();
-    let read_from: Vec<_> = others.iter().filter(|other| other.reads.count() >= READS_MIN).collect();
-    let (mut reads, mut writes) = (vec![Vec::new(); n], vec![Vec::new(); n]);
+    let mut write_candidates: Vec<&ReplicaLatencies> = others.iter().collect();
+    let read_candidates: Vec<_> = others.iter().filter(|other| other.reads.count() >= READS_MIN).collect();
+
+    // The entry at index i has the waits for i + 1 replicas, one from each trial.
+    let mut read_waits = vec![Vec::new(); n];
+    let mut write_waits = vec![Vec::new(); n];
     for _ in 0..WAIT_TRIALS {
-        let replica_ids = turn.partial_shuffle(&mut random, n - 1).0.iter().copied().chain([own]);
-        let mut times: Vec<f64> = replica_ids.map(|replica| replica.writes.quantile_ms(random.random())).collect();
-        times.sort_by(f64::total_cmp);
-        writes.iter_mut().zip(times).for_each(|(all, time)| all.push(time));
-        let mut slowest = 0.0;
-        for all in reads.iter_mut().take(1 + read_from.len()) {
-            all.push(slowest);
-            let next = read_from.choose(&mut random).map(|other| other.reads.quantile_ms(random.random()));
-            slowest = next.map_or(slowest, |time| time.max(slowest));
+        add_write_trial(&mut write_waits, own, &mut write_candidates, &mut random);
+        add_read_trial(&mut read_waits, &read_candidates, &mut random);
+    }
+
+    let mut waits = Vec::new();
+    for (index, (reads, writes)) in read_waits.into_iter().zip(write_waits).enumerate() {
+        if let Some(write) = quantiles(writes) {
+            waits.push(QuorumWait { replicas: index + 1, read: quantiles(reads), write });
         }
     }
-    let wait =
-        |(replicas, (reads, writes))| Some(QuorumWait { replicas, read: quantiles(reads), write: quantiles(writes)? });
-    (1..).zip(reads.into_iter().zip(writes)).filter_map(wait).collect()
+    waits
 }
 
+/// Simulates one write. It goes to this node and to N − 1 random others, and waits for the fastest W of them.
+fn add_write_trial(
+    waits_ms: &mut [Vec<f64>],
+    own: &ReplicaLatencies,
+    others: &mut [&ReplicaLatencies],
+    random: &mut SmallRng,
+) {
+    let n = waits_ms.len();
+    let (chosen, _) = others.partial_shuffle(random, n - 1);
+
+    let mut times_ms = Vec::with_capacity(n);
+    for other in chosen {
+        times_ms.push(other.writes.quantile_ms(random.random()));
+    }
+    times_ms.push(own.writes.quantile_ms(random.random()));
+    times_ms.sort_by(f64::total_cmp);
+
+    for (waits_for_w, time_ms) in waits_ms.iter_mut().zip(times_ms) {
+        waits_for_w.push(time_ms);
+    }
+}
+
+/// Simulates one read. It has the local copy at once, and waits for the slowest of R − 1 random others. An R for which
+/// too few nodes have measured reads gets no result.
+fn add_read_trial(waits_ms: &mut [Vec<f64>], others: &[&ReplicaLatencies], random: &mut SmallRng) {
+    let mut slowest_ms = 0.0;
+
+    for waits_for_r in waits_ms.iter_mut().take(1 + others.len()) {
+        waits_for_r.push(slowest_ms);
+
+        // The next higher R waits for one more replica.
+        if let Some(other) = others.choose(random) {
+            let time_ms = other.reads.quantile_ms(random.random());
+            slowest_ms = time_ms.max(slowest_ms);
+        }
+    }
+}
+
+/// The median and the 99th percentile, rounded to microseconds. `None` if there are no times.
 fn quantiles(mut times_ms: Vec<f64>) -> Option<Quantiles> {
     times_ms.sort_by(f64::total_cmp);
-    let at = |percent: usize| times_ms.get(times_ms.len() * percent / 100).map(|ms| (ms * 1e3).round() / 1e3);
-    Some(Quantiles { p50_ms: at(50)?, p99_ms: at(99)? })
+
+    let percentile = |percent: usize| times_ms.get(times_ms.len() * percent / 100).map(|ms| (ms * 1e3).round() / 1e3);
+    Some(Quantiles { p50_ms: percentile(50)?, p99_ms: percentile(99)? })
 }
 
+/// Draws the trials once, and evaluates them for each R and W of interest.
 fn estimates(own: &ReplicaLatencies, others: &[ReplicaLatencies], n: usize) -> Vec<Estimate> {
     let mut random = SmallRng::seed_from_u64(SEED);
-    let mut turn: Vec<&ReplicaLatencies> = others.iter().collect();
-    let trials = Trials::draw(n, TRIALS, |replicas| draw(own, &mut turn, &mut random, replicas));
-    let quorums = (1..=n).flat_map(|r| (1..=n).map(move |w| (r, w)));
-    let quorums = quorums.filter(|&(r, w)| r.max(w) <= QUORUM_MAX || r + w <= n);
-    quorums.map(|(r, w)| Estimate::of(r, w, &trials.staleness(r, w, ReadsFrom::Nearest))).collect()
+    let mut candidates: Vec<&ReplicaLatencies> = others.iter().collect();
+    let trials = Trials::draw(n, TRIALS, |delays| draw_trial(own, &mut candidates, &mut random, delays));
+
+    let mut estimates = Vec::new();
+    for r in 1..=n {
+        for w in 1..=n {
+            let is_small = r.max(w) <= QUORUM_MAX;
+            let can_be_stale = r + w <= n;
+            if is_small || can_be_stale {
+                let staleness = trials.staleness(r, w, ReadsFrom::Nearest);
+                estimates.push(Estimate::of(r, w, &staleness));
+            }
+        }
+    }
+    estimates
 }
 
 impl Estimate {
@@ -186,39 +263,56 @@ impl Estimate {
     }
 }
 
-/// Draws the delays of one trial: a write that this node coordinates with random other replicas, and a read that a random
-/// replica coordinates. That replica reads its own copy at once.
-fn draw(own: &ReplicaLatencies, others: &mut [&ReplicaLatencies], random: &mut SmallRng, replicas: &mut [Delays]) {
-    let n = replicas.len();
+/// Draws the delays of each replica in one trial. This node coordinates a write, to itself and N − 1 random other
+/// nodes. Then a random one of these replicas, the *reader*, coordinates a read.
+fn draw_trial(own: &ReplicaLatencies, others: &mut [&ReplicaLatencies], random: &mut SmallRng, delays: &mut [Delays]) {
+    let n = delays.len();
+
+    // This moves N − 1 random nodes to the front. Replica 0 is this node, and replica i is `others[i - 1]`.
     for index in 0..n - 1 {
         others.swap(index, random.random_range(index..others.len()));
     }
     let reader = random.random_range(0..n);
-    for (index, delays) in replicas.iter_mut().enumerate() {
-        // Two other nodes are assumed to be as far from each other as from this node.
-        let read = match (index == reader, index.checked_sub(1).or(reader.checked_sub(1))) {
-            (false, Some(other)) => one_way(others[other], random),
-            _ => 0.0,
+
+    for (replica, of_replica) in delays.iter_mut().enumerate() {
+        let read_ms = if replica == reader {
+            // The reader has its own copy at once.
+            0.0
+        } else if replica == 0 {
+            one_way_ms(others[reader - 1], random)
+        } else {
+            // Two other nodes are assumed to be as far from each other as from this node.
+            one_way_ms(others[replica - 1], random)
         };
-        let (write, ack) = match index.checked_sub(1) {
-            None => (own.writes.quantile_ms(random.random()), 0.0),
-            Some(other) => merge_legs(others[other], random),
+
+        let (write_ms, ack_ms) = if replica == 0 {
+            (own.writes.quantile_ms(random.random()), 0.0)
+        } else {
+            write_and_ack_ms(others[replica - 1], random)
         };
-        *delays = Delays { write_ms: write, ack_ms: ack, read_ms: read, answer_ms: read };
+
+        *of_replica = Delays { write_ms, ack_ms, read_ms, answer_ms: read_ms };
     }
-    replicas.swap(0, reader);
+
+    // The model expects the reader to come first.
+    delays.swap(0, reader);
 }
 
-/// One-way delay: half a round trip of a read, ms.
-fn one_way(replica: &ReplicaLatencies, random: &mut SmallRng) -> f64 {
-    if replica.reads.count() < READS_MIN { 0.0 } else { replica.reads.quantile_ms(random.random()) / 2.0 }
+/// Draws a one-way delay to a replica, which is half the round trip of a read.
+fn one_way_ms(replica: &ReplicaLatencies, random: &mut SmallRng) -> f64 {
+    if replica.reads.count() < READS_MIN {
+        return 0.0;
+    }
+
+    replica.reads.quantile_ms(random.random()) / 2.0
 }
 
-/// Delays of a merge and its acknowledgement, ms. The second is at most the whole round trip.
-fn merge_legs(replica: &ReplicaLatencies, random: &mut SmallRng) -> (f64, f64) {
-    let round_trip = replica.writes.quantile_ms(random.random());
-    let back = one_way(replica, random).min(round_trip);
-    (round_trip - back, back)
+/// Draws the round trip of a write to another node. Returns its two parts: the time until the write can be read there,
+/// and the time that the acknowledgement travels back.
+fn write_and_ack_ms(replica: &ReplicaLatencies, random: &mut SmallRng) -> (f64, f64) {
+    let round_trip_ms = replica.writes.quantile_ms(random.random());
+    let ack_ms = one_way_ms(replica, random).min(round_trip_ms);
+    (round_trip_ms - ack_ms, ack_ms)
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
-//! The metrics of transactions, and the check for intents that are stuck.
+//! Exports the metrics of transactions, and checks for intents that are stuck.
+//!
+//! An *intent* is a change that a transaction has prepared in a row. It stays there until it is applied or dropped,
+//! according to the transaction's outcome.
 
 use std::fmt::{self, Debug};
 use std::sync::Arc;
@@ -12,6 +15,7 @@ use rondo_metrics::{gauge, total};
 use crate::problem::Problem;
 use crate::request::transaction::{TransactionStatus, Transactions};
 
+/// Reads the counters of the transactions whenever the metrics are requested.
 pub(crate) struct TransactionMetrics(pub(crate) Arc<Transactions>);
 
 impl Debug for TransactionMetrics {
@@ -23,41 +27,59 @@ impl Debug for TransactionMetrics {
 impl Collector for TransactionMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let status = self.0.status();
-        let TransactionStatus { committed, read, refused, failed, .. } = status;
-        let help = "Transactions that this node has coordinated, by result";
-        let mut family = encoder.encode_descriptor("transactions", help, None, MetricType::Counter)?;
-        for (result, count) in [("committed", committed), ("read", read), ("refused", refused), ("failed", failed)] {
-            ConstCounter::new(count).encode(family.encode_family(&[("result", result)])?)?;
-        }
-        for (name, help, count) in [
-            ("transaction_waits", "Times that a request waited for a transaction", status.waits),
-            ("transaction_restarts", "Times that a transaction had to begin again", status.restarts),
-            (
-                "transaction_aborts",
-                "Transactions that this node has aborted because they stood still, or were in the way of a wider one",
-                status.aborts,
-            ),
-            (
-                "intents_resolved",
-                "Intents of other transactions that this node has applied or dropped",
-                status.resolved,
-            ),
-        ] {
-            total(&mut encoder, name, help, count)?;
-        }
-        for (name, help, count) in [
-            ("transactions_running", "Transactions that this node coordinates now", status.running),
-            ("intents", "Rows with an intent on this disk", status.intents),
-            ("intents_stuck", "Intents that have been on this disk for more than 10 s", status.stuck_intents),
-        ] {
-            gauge(&mut encoder, name, help, None, count as f64)?;
-        }
-        Ok(())
+        encode_results(&mut encoder, &status)?;
+        encode_counters(&mut encoder, &status)?;
+        encode_gauges(&mut encoder, &status)
     }
 }
 
-/// Names no key, because not every client that sees a finding may know it.
-pub(crate) fn stuck_intents(this: &str, transactions: &Transactions) -> Option<Problem> {
+fn encode_results(encoder: &mut DescriptorEncoder<'_>, status: &TransactionStatus) -> fmt::Result {
+    let help = "Transactions that this node has coordinated, by result";
+    let mut family = encoder.encode_descriptor("transactions", help, None, MetricType::Counter)?;
+
+    for (result, count) in
+        [("committed", status.committed), ("read", status.read), ("refused", status.refused), ("failed", status.failed)]
+    {
+        let labels = [("result", result)];
+        ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
+    }
+    Ok(())
+}
+
+fn encode_counters(encoder: &mut DescriptorEncoder<'_>, status: &TransactionStatus) -> fmt::Result {
+    for (name, help, count) in [
+        ("transaction_waits", "Times that a request waited for a transaction", status.waits),
+        ("transaction_restarts", "Times that a transaction had to begin again", status.restarts),
+        (
+            "transaction_aborts",
+            "Transactions that this node has aborted because they stood still, or were in the way of a wider one",
+            status.aborts,
+        ),
+        ("intents_resolved", "Intents of other transactions that this node has applied or dropped", status.resolved),
+    ] {
+        total(encoder, name, help, count)?;
+    }
+    Ok(())
+}
+
+fn encode_gauges(encoder: &mut DescriptorEncoder<'_>, status: &TransactionStatus) -> fmt::Result {
+    for (name, help, count) in [
+        ("transactions_running", "Transactions that this node coordinates now", status.running),
+        ("intents", "Rows with an intent on this disk", status.intents),
+        ("intents_stuck", "Intents that have been on this disk for more than 10 s", status.stuck_intents),
+    ] {
+        gauge(encoder, name, help, None, count as f64)?;
+    }
+    Ok(())
+}
+
+/// Reports the number of keys on this node whose intents are stuck. The problem names no key, because a client that
+/// sees the status may not be allowed to know it.
+pub(crate) fn stuck_intents(own_name: &str, transactions: &Transactions) -> Option<Problem> {
     let keys = transactions.status().stuck_intents;
-    (keys > 0).then(|| Problem::IntentsStuck { member: this.into(), keys })
+    if keys == 0 {
+        return None;
+    }
+
+    Some(Problem::IntentsStuck { member: own_name.into(), keys })
 }
