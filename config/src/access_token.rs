@@ -1,4 +1,7 @@
 //! The text of access tokens, with which clients prove who they are.
+//!
+//! A token is either random, derived from the cluster secret, or chosen by an operator. Nodes store only its hash, and
+//! compare that with the hash of the token in a request.
 
 use std::fmt::{self, Write};
 
@@ -16,14 +19,14 @@ impl AccessToken {
     pub fn new(random: &[u8; RANDOM_BYTES]) -> Self {
         let mut text = PREFIX.to_string();
         for byte in random {
-            // Writing to a text cannot fail.
+            // Writing to a `String` cannot fail.
             let _ = write!(text, "{byte:02x}");
         }
         Self(text)
     }
 
-    /// The token that a cluster secret stands for. It allows everything, because the secret does too. With it, an
-    /// operator creates the first token, or a new one when all others are lost.
+    /// Derives a token from the cluster secret. The token allows everything, because the secret does too. An operator
+    /// uses it to create the first token, or a new one when all others are lost.
     pub fn of_secret(secret: &[u8]) -> Self {
         let derived = blake3::derive_key("rondo 2026-12 access token 1", secret);
         Self::new(derived.first_chunk().expect("invariant: a derived key has 32 bytes"))
@@ -34,7 +37,7 @@ impl AccessToken {
         Self(text.into())
     }
 
-    /// Returns the hash that nodes keep. A token has 160 random bits, so a fast hash is enough: they cannot be guessed.
+    /// Returns the hash that nodes keep. A fast hash is enough, because a token's 160 random bits cannot be guessed.
     pub fn hash(text: &str) -> [u8; 32] {
         *blake3::hash(text.as_bytes()).as_bytes()
     }

@@ -1,41 +1,49 @@
-//! The settings for TLS: which of them belong together.
+//! The TLS settings: which files a node uses with other nodes, and which settings must be given together.
+//!
+//! `tls_cert_file` and `tls_key_file` turn on TLS for clients. `tls_ca_file` turns on TLS between nodes, which uses the
+//! same certificate unless `peer_cert_file` and `peer_key_file` name another.
 
 use std::path::Path;
 
 use crate::settings::{InvalidSetting, Settings, add_invalid};
 
 impl Settings {
-    /// Returns the certificate for other nodes, its key, and the authorities that this node trusts. `None` if it does not
-    /// speak TLS with other nodes.
+    /// Returns the files for TLS between nodes: the certificate, its key and the trusted CA certificates, in this
+    /// order. Returns `None` if this node does not use TLS with other nodes.
     pub fn peer_certificate(&self) -> Option<[&Path; 3]> {
-        let authority = self.tls_ca_file.as_deref()?;
-        let own = self.peer_cert_file.as_deref().zip(self.peer_key_file.as_deref());
-        let (certificate, key) = own.or(self.tls_cert_file.as_deref().zip(self.tls_key_file.as_deref()))?;
-        Some([certificate, key, authority])
+        let ca_file = self.tls_ca_file.as_deref()?;
+        let for_peers = self.peer_cert_file.as_deref().zip(self.peer_key_file.as_deref());
+        let for_clients = self.tls_cert_file.as_deref().zip(self.tls_key_file.as_deref());
+        let (certificate, key) = for_peers.or(for_clients)?;
+        Some([certificate, key, ca_file])
     }
 
     /// Checks the settings for TLS with clients and with other nodes.
     pub(crate) fn check_certificates(&self, invalid: &mut Vec<InvalidSetting>) {
-        for files in [
-            [("tls_cert_file", &self.tls_cert_file), ("tls_key_file", &self.tls_key_file)],
-            [("peer_cert_file", &self.peer_cert_file), ("peer_key_file", &self.peer_key_file)],
-        ] {
-            if let [(_, Some(_)), (missing, None)] | [(missing, None), (_, Some(_))] = files {
-                add_invalid(invalid, missing, "TLS needs both the certificate and its key");
-            }
+        let pairs = [
+            ("tls_cert_file", &self.tls_cert_file, "tls_key_file", &self.tls_key_file),
+            ("peer_cert_file", &self.peer_cert_file, "peer_key_file", &self.peer_key_file),
+        ];
+        for (certificate_setting, certificate, key_setting, key) in pairs {
+            let missing = match (certificate, key) {
+                (Some(_), None) => key_setting,
+                (None, Some(_)) => certificate_setting,
+                _ => continue,
+            };
+            add_invalid(invalid, missing, "TLS needs both the certificate and its key");
         }
+
         let has_certificate = self.tls_cert_file.is_some() || self.peer_cert_file.is_some();
         if self.tls_ca_file.is_some() && !has_certificate {
             let why = "TLS between nodes needs a certificate: set tls_cert_file and tls_key_file, or peer_cert_file and \
                        peer_key_file";
             add_invalid(invalid, "tls_ca_file", why);
         }
-        if self.tls_ca_file.is_none() && (self.peer_cert_file.is_some() || self.peer_tls_optional) {
-            add_invalid(
-                invalid,
-                "tls_ca_file",
-                "TLS between nodes needs the CA certificate that signed the node certificates",
-            );
+
+        let has_peer_tls_settings = self.peer_cert_file.is_some() || self.peer_tls_optional;
+        if has_peer_tls_settings && self.tls_ca_file.is_none() {
+            let why = "TLS between nodes needs the CA certificate that signed the node certificates";
+            add_invalid(invalid, "tls_ca_file", why);
         }
     }
 }

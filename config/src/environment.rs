@@ -1,9 +1,12 @@
-//! Environment variables as settings: `RONDO_STORAGE__CACHE_BYTES` is `storage.cache_bytes`.
+//! Maps the name of an environment variable to a setting: `RONDO_STORAGE__CACHE_BYTES` is `storage.cache_bytes`.
+//!
+//! An unknown setting keeps a node from starting (F1). So this file also recognises the variables that begin with
+//! `RONDO_` but are not meant as settings.
 
-/// Prefix of all variables of Rondo.
+/// The prefix of all of Rondo's variables.
 const PREFIX: &str = "RONDO_";
 /// Variables with this prefix that are not settings of a node. The command line and the tests use them.
-const OTHERS: [&str; 13] = [
+const NOT_SETTINGS: [&str; 13] = [
     "RONDO_ENDPOINT",
     "RONDO_CA_FILE",
     "RONDO_TOKEN",
@@ -22,17 +25,29 @@ const OTHERS: [&str; 13] = [
 /// Returns the path of the setting that a variable sets, or `None` if it does not set one.
 pub(crate) fn path(variable: &str, value: &str) -> Option<String> {
     let name = variable.strip_prefix(PREFIX)?;
-    let ours = !OTHERS.contains(&variable) && !is_service_link(name, value);
-    ours.then(|| name.to_ascii_lowercase().replace("__", "."))
+    if NOT_SETTINGS.contains(&variable) || is_service_link(name, value) {
+        return None;
+    }
+    Some(name.to_ascii_lowercase().replace("__", "."))
 }
 
-/// Returns true for a variable that Kubernetes adds to every pod if there is a service called `rondo`, such as
-/// `RONDO_SERVICE_HOST` or `RONDO_PORT_7700_TCP_ADDR`. As unknown settings they would keep a node from starting.
+/// Whether this is one of the variables that Kubernetes adds to every pod if there is a Service called `rondo`. `name`
+/// is the variable's name without the prefix.
 fn is_service_link(name: &str, value: &str) -> bool {
-    let service = name.contains("SERVICE_HOST") || name.contains("SERVICE_PORT");
-    let url = value.starts_with("tcp://") || value.starts_with("udp://");
-    let port = name.split("PORT_").skip(1).any(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
-    service || port || (url && name.ends_with("PORT"))
+    // For example, `RONDO_SERVICE_HOST`.
+    if name.contains("SERVICE_HOST") || name.contains("SERVICE_PORT") {
+        return true;
+    }
+
+    // For example, `RONDO_PORT_7700_TCP_ADDR`.
+    let has_port_number = name.split("PORT_").skip(1).any(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
+    if has_port_number {
+        return true;
+    }
+
+    // For example, `RONDO_PORT=tcp://10.0.0.1:7700`. In contrast, `RONDO_PORT=7700` is a mistake that must be reported.
+    let is_url = value.starts_with("tcp://") || value.starts_with("udp://");
+    is_url && name.ends_with("PORT")
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Errors in the configuration.
+//! The errors that loading the configuration can return. Their messages are shown to the operator as they are.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -24,8 +24,8 @@ pub enum ConfigError {
         /// The parser's message with the position, over several lines.
         reason: String,
     },
-    /// No setting has this key (F1).
-    #[error("{origin}: there is no setting {key:?}{}", meant(.suggestion))]
+    /// No setting has this key. Such a key is never ignored (F1).
+    #[error("{origin}: there is no setting {key:?}{}", suggestion_text(.suggestion))]
     Unknown {
         /// Where the key was found.
         origin: Origin,
@@ -48,14 +48,15 @@ pub enum ConfigError {
     },
 }
 
-fn meant(suggestion: &Option<String>) -> String {
+/// The end of the message about an unknown key.
+fn suggestion_text(suggestion: &Option<String>) -> String {
     match suggestion {
         Some(key) => format!("; did you mean {key:?}?"),
         None => "; `rondo config show` lists them all".into(),
     }
 }
 
-/// All errors in the configuration, one per line (F2).
+/// All errors in the configuration, which are reported together (F2), one per line.
 #[derive(Debug)]
 pub struct ConfigErrors(pub Vec<ConfigError>);
 

@@ -1,4 +1,7 @@
-//! Reads the configuration file. It is TOML, and error messages name the line of a key.
+//! Reads the TOML configuration file into a flat list of keys and values.
+//!
+//! Each entry has its line number, so that an error can say where a value was set. This file knows nothing about the
+//! settings: `layers.rs` checks the entries.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,36 +25,46 @@ pub(crate) struct FileEntry {
     pub(crate) line: usize,
 }
 
-/// Reads all keys of the file in their order.
+/// Reads all entries of the file, in the order of their lines.
 pub(crate) fn read(path: &Path) -> Result<Vec<FileEntry>, ConfigError> {
-    let unreadable = |reason: String| ConfigError::Unreadable { path: path.into(), reason };
-    let text = rondo_text::read_file(path, BYTES_MAX).map_err(|e| unreadable(e.to_string()))?;
+    let text = rondo_text::read_file(path, BYTES_MAX)
+        .map_err(|error| ConfigError::Unreadable { path: path.into(), reason: error.to_string() })?;
     parse(&text).map_err(|reason| ConfigError::Syntax { path: path.into(), reason })
 }
 
+/// Returns the entries of a TOML text, or the parser's error message.
 fn parse(text: &str) -> Result<Vec<FileEntry>, String> {
+    // The text is parsed twice: once for the values as JSON, and once for the positions (spans) of the keys.
     let values: BTreeMap<String, Value> = toml::from_str(text).map_err(|e| e.to_string().trim_end().to_string())?;
-    let spans = DeTable::parse(text).map_err(|e| e.to_string())?;
-    let mut entries = Vec::new();
     let values = Value::Object(values.into_iter().collect());
-    walk("", spans.get_ref(), &values, text, &mut entries);
+    let spans = DeTable::parse(text).map_err(|e| e.to_string())?;
+
+    let mut entries = Vec::new();
+    collect_entries("", spans.get_ref(), &values, text, &mut entries);
     entries.sort_by_key(|entry| entry.line);
     Ok(entries)
 }
 
-fn walk(prefix: &str, spans: &DeTable<'_>, values: &Value, text: &str, entries: &mut Vec<FileEntry>) {
+/// Adds the entries of one section and its subsections. `spans` and `values` are the two parsed forms of the section,
+/// and `prefix` is its path, which is empty at the top level.
+fn collect_entries(prefix: &str, spans: &DeTable<'_>, values: &Value, text: &str, entries: &mut Vec<FileEntry>) {
     for (key, spanned) in spans {
         let name = key.get_ref();
         let path = if prefix.is_empty() { name.to_string() } else { format!("{prefix}.{name}") };
         let value = &values[name.as_ref()];
-        match spanned.get_ref() {
-            DeValue::Table(table) if !table.is_empty() => walk(&path, table, value, text, entries),
-            inner => {
-                let line = 1 + text[..key.span().start].matches('\n').count();
-                let value = (!matches!(inner, DeValue::Table(_))).then(|| value.clone());
-                entries.push(FileEntry { path, value, line });
+
+        let entry_value = match spanned.get_ref() {
+            // An empty section gets an entry too, so that a misspelt section name is reported.
+            DeValue::Table(table) if table.is_empty() => None,
+            DeValue::Table(table) => {
+                collect_entries(&path, table, value, text, entries);
+                continue;
             }
-        }
+            _ => Some(value.clone()),
+        };
+
+        let line = 1 + text[..key.span().start].matches('\n').count();
+        entries.push(FileEntry { path, value: entry_value, line });
     }
 }
 

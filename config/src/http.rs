@@ -1,4 +1,7 @@
-//! Limits of the client port. Everything that a client can make the node hold or wait for has a limit.
+//! The settings of the section `limits`, which the HTTP server enforces on the client port.
+//!
+//! Everything that a client can make the node hold or wait for has a limit. On a node with little memory, `memory.rs`
+//! lowers some of the defaults given here.
 
 use std::time::Duration;
 
@@ -89,8 +92,13 @@ impl HttpLimits {
             ("requests_in_flight", self.requests_in_flight, 1, 1_000_000),
             ("body_bytes_in_flight", self.body_bytes_in_flight, 1, 64 << 30),
         ];
-        let bad = ranges.into_iter().find(|&(_, value, min, max)| !(min..=max).contains(&value));
-        bad.map_or(Ok(()), |(setting, value, min, max)| Err(LimitError { setting, value, min, max }))
+
+        for (setting, value, min, max) in ranges {
+            if !(min..=max).contains(&value) {
+                return Err(LimitError { setting, value, min, max });
+            }
+        }
+        Ok(())
     }
 
     /// Returns `siblings_bytes`, or more if two concurrent writes of the largest value need more.

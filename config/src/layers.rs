@@ -1,17 +1,24 @@
-//! Combines the layers of the configuration: defaults < file < environment < flags.
+//! Combines the layers of the configuration into [`Settings`]: defaults, then the file, the environment and the flags.
+//!
+//! The command line collects the [`Sources`] and calls [`Sources::load`]. Loading starts with the default of every
+//! setting, in a flat map from paths to JSON values, and overwrites one value at a time while recording where it was
+//! set. An error does not stop the loading, so that all errors can be reported together (F2).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
 use crate::error::{ConfigError, ConfigErrors};
+use crate::schema::FlatSettings;
 use crate::settings::Settings;
 use crate::{environment, file, schema, spelling};
 
 /// Settings of earlier releases that have no effect any more, each with the reason. They stay valid.
 const RETIRED: [(&str, &str); 1] = [("storage.open_tables", "all tables stay open")];
+/// An error shows at most this many characters of a value.
+const SHOWN_CHARS_MAX: usize = 100;
 
 /// Where a value was set.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,10 +98,13 @@ pub struct Row {
 impl Loaded {
     /// Returns all settings with their values and origins. The settings without a section come first.
     pub fn rows(&self) -> Vec<Row> {
-        let tree = serde_json::to_value(&self.settings).expect("settings are maps of plain values");
-        let origin = |key: &str| self.origins.get(key).cloned().unwrap_or(Origin::Default);
-        let row = |(key, value): (String, Value)| Row { origin: origin(&key), key, value };
-        let mut rows: Vec<Row> = schema::leaves(&tree).into_iter().map(row).collect();
+        let mut rows = Vec::new();
+        for (key, value) in schema::flatten(&self.settings) {
+            let origin = self.origins.get(&key).cloned().unwrap_or(Origin::Default);
+            rows.push(Row { key, value, origin });
+        }
+
+        // The sort is stable, so both groups stay in alphabetical order.
         rows.sort_by_key(|row| row.key.contains('.'));
         rows
     }
@@ -103,141 +113,190 @@ impl Loaded {
 impl Sources {
     /// Combines the sources. Returns either valid settings or all errors (F2).
     pub fn load(&self) -> Result<Loaded, ConfigErrors> {
-        let mut layers = Layers::new(self.memory_bytes);
-        if let Some(path) = &self.file {
-            layers.add_file(path.to_str().map_or(path, |path| spelling::typed_path(path).as_ref()));
+        let mut layers = Layers::with_defaults();
+        if let Some(memory_bytes) = self.memory_bytes {
+            layers.add_defaults_for_memory(memory_bytes);
         }
+
+        if let Some(path) = &self.file {
+            match path.to_str() {
+                Some(text) => layers.add_file(Path::new(spelling::typed_path(text))),
+                None => layers.add_file(path),
+            }
+        }
+
         for (variable, value) in &self.environment {
-            let path = environment::path(variable, value).filter(|_| !rondo_text::trim(value).is_empty());
-            if let Some(path) = path {
+            let is_set = !rondo_text::trim(value).is_empty();
+            if is_set && let Some(path) = environment::path(variable, value) {
                 layers.add_text(&path, value, Origin::Environment(variable.clone()));
             }
         }
+
         for flag in &self.flags {
-            layers.add_text(flag.key, &flag.value, Origin::Flag(flag.key.replace('_', "-")));
+            let origin = Origin::Flag(flag.key.replace('_', "-"));
+            layers.add_text(flag.key, &flag.value, origin);
         }
 
         let mut loaded = layers.finish()?;
+
+        // The default block cache shrinks to make room for other settings. A size that the operator has set does not.
         let has_default_cache = matches!(loaded.origins.get("storage.cache_bytes"), None | Some(Origin::Memory(_)));
-        if let Some(memory) = self.memory_bytes.filter(|_| has_default_cache) {
-            loaded.settings.fit_block_cache(memory);
+        if has_default_cache && let Some(memory_bytes) = self.memory_bytes {
+            loaded.settings.fit_block_cache(memory_bytes);
         }
         Ok(loaded)
     }
 }
 
-/// The values set so far. At any time they can be converted to [`Settings`].
+/// The result of the layers that have been added so far.
 struct Layers {
-    schema: BTreeMap<String, Value>,
-    values: BTreeMap<String, Value>,
+    /// The defaults, which show which settings exist and which of them are lists.
+    schema: FlatSettings,
+    /// The current values. They can always be converted to [`Settings`], because a value of the wrong type is undone.
+    values: FlatSettings,
+    /// Where each value was set. A setting that still has its plain default has no entry.
     origins: BTreeMap<String, Origin>,
     errors: Vec<ConfigError>,
     notices: Vec<String>,
 }
 
 impl Layers {
-    fn new(memory_bytes: Option<u64>) -> Self {
-        let schema = schema::defaults(&Settings::default());
-        let mut layers =
-            Self { values: schema.clone(), schema, origins: BTreeMap::new(), errors: Vec::new(), notices: Vec::new() };
-        for (path, value) in
-            memory_bytes.map(|bytes| schema::defaults(&Settings::sized_for(bytes))).into_iter().flatten()
-        {
-            if layers.values[&path] != value {
-                layers.origins.insert(path.clone(), Origin::Memory(memory_bytes.unwrap_or_default()));
-                layers.values.insert(path, value);
-            }
-        }
-        layers
+    fn with_defaults() -> Self {
+        let schema = schema::flatten(&Settings::default());
+        Self { values: schema.clone(), schema, origins: BTreeMap::new(), errors: Vec::new(), notices: Vec::new() }
     }
 
-    fn add_file(&mut self, path: &std::path::Path) {
-        let entries = match file::read(path) {
+    /// Replaces the defaults that are different for a node with this much memory.
+    fn add_defaults_for_memory(&mut self, memory_bytes: u64) {
+        for (path, value) in schema::flatten(&Settings::sized_for(memory_bytes)) {
+            if self.values[&path] != value {
+                self.origins.insert(path.clone(), Origin::Memory(memory_bytes));
+                self.values.insert(path, value);
+            }
+        }
+    }
+
+    fn add_file(&mut self, file: &Path) {
+        let entries = match file::read(file) {
             Ok(entries) => entries,
-            Err(error) => return self.errors.push(error),
+            Err(error) => {
+                self.errors.push(error);
+                return;
+            }
         };
-        let mut written: BTreeSet<String> = entries.iter().map(|entry| entry.path.clone()).collect();
+
+        let mut paths_in_file: BTreeSet<String> = entries.iter().map(|entry| entry.path.clone()).collect();
         for mut entry in entries {
-            // A second spelling of the same setting stays unknown, so that neither is ignored.
-            let usual = entry.path.to_ascii_lowercase().replace('-', "_");
-            let is_known = self.schema.contains_key(&usual) || schema::is_section(&self.schema, &usual);
-            if is_known && written.insert(usual.clone()) {
-                entry.path = usual;
+            // A key may be written with capitals or hyphens, as in `Data-Dir`. But if the file spells one setting in
+            // two ways, one of them is left as it is and reported as unknown, so that neither is silently ignored.
+            let canonical = entry.path.to_ascii_lowercase().replace('-', "_");
+            let exists = self.schema.contains_key(&canonical) || schema::is_section(&self.schema, &canonical);
+            if exists && !paths_in_file.contains(&canonical) {
+                paths_in_file.insert(canonical.clone());
+                entry.path = canonical;
             }
-            let origin = Origin::File { path: path.into(), line: entry.line };
-            match entry.value {
-                Some(value) if self.is_known(&entry.path, &value.to_string(), &origin) => match value {
-                    Value::String(text) => self.add_text(&entry.path, &text, origin),
-                    value => self.add(&entry.path, &[value], origin),
-                },
-                None if !schema::is_section(&self.schema, &entry.path) => self.unknown(&entry.path, origin),
-                _ => {}
+
+            let origin = Origin::File { path: file.into(), line: entry.line };
+            self.add_file_entry(&entry.path, entry.value, origin);
+        }
+    }
+
+    /// Adds one entry of the file. `value` is `None` for a section without keys.
+    fn add_file_entry(&mut self, path: &str, value: Option<Value>, origin: Origin) {
+        let Some(value) = value else {
+            if !schema::is_section(&self.schema, path) {
+                self.report_unknown(path, origin);
             }
+            return;
+        };
+        if !self.check_key(path, &value.to_string(), &origin) {
+            return;
+        }
+
+        match value {
+            // A string is interpreted like the text of a variable, so that the file can say `"64MiB"` too.
+            Value::String(text) => self.add_text(path, &text, origin),
+            value => self.set_first_accepted(path, &[value], origin),
         }
     }
 
     /// Sets a value from a text. The setting decides which type the text is converted to.
     fn add_text(&mut self, path: &str, text: &str, origin: Origin) {
-        if !self.is_known(path, text, &origin) {
+        if !self.check_key(path, text, &origin) {
             return;
         }
+
         if self.schema[path].is_array() {
-            let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
-            return self.add(path, &[items.collect()], origin);
+            let list: Value = text.split(',').map(str::trim).filter(|item| !item.is_empty()).collect();
+            self.set_first_accepted(path, &[list], origin);
+        } else {
+            self.set_first_accepted(path, &spelling::candidate_values(path, text), origin);
         }
-        self.add(path, &spelling::meanings(path, text), origin);
     }
 
-    fn is_known(&mut self, path: &str, value: &str, origin: &Origin) -> bool {
-        let known = self.schema.contains_key(path);
+    /// Returns whether `path` is a setting. If it is not, this records an error, or a notice if the setting is retired.
+    fn check_key(&mut self, path: &str, value: &str, origin: &Origin) -> bool {
+        if self.schema.contains_key(path) {
+            return true;
+        }
+
         if let Some((_, why)) = RETIRED.iter().find(|(retired, _)| *retired == path) {
             self.notices.push(format!("{origin}: {path} no longer has any effect and can be removed: {why}"));
-        } else if !known && schema::is_section(&self.schema, path) {
-            self.invalid(path, value, "this is a section with settings of its own".into(), origin.clone());
-        } else if !known {
-            self.unknown(path, origin.clone());
+        } else if schema::is_section(&self.schema, path) {
+            self.report_invalid(path, value, "this is a section with settings of its own".into(), origin.clone());
+        } else {
+            self.report_unknown(path, origin.clone());
         }
-        known
+        false
     }
 
-    fn invalid(&mut self, path: &str, value: &str, allowed: String, origin: Origin) {
-        let value = value.chars().take(100).collect();
+    fn report_invalid(&mut self, path: &str, value: &str, allowed: String, origin: Origin) {
+        let value = value.chars().take(SHOWN_CHARS_MAX).collect();
         self.errors.push(ConfigError::Invalid { origin, key: path.into(), value, allowed });
     }
 
-    fn unknown(&mut self, path: &str, origin: Origin) {
-        let suggestion = schema::nearest(&self.schema, path);
+    fn report_unknown(&mut self, path: &str, origin: Origin) {
+        let suggestion = schema::suggest_key(&self.schema, path);
         self.errors.push(ConfigError::Unknown { origin, key: path.into(), suggestion });
     }
 
-    /// Sets a value to the first candidate that the setting accepts. Values are set one by one, so that an error can
-    /// only come from this value.
-    fn add(&mut self, path: &str, candidates: &[Value], origin: Origin) {
-        let before = self.values[path].clone();
-        let mut refused = String::new();
+    /// Sets a setting to the first candidate that it accepts, or records an error if it accepts none.
+    ///
+    /// A candidate is tested by converting all values to [`Settings`]. The other values have passed this test already,
+    /// so an error can only come from the candidate.
+    fn set_first_accepted(&mut self, path: &str, candidates: &[Value], origin: Origin) {
+        let previous = self.values[path].clone();
+
+        let mut allowed = String::new();
         for candidate in candidates {
             self.values.insert(path.into(), candidate.clone());
-            match schema::settings(&self.values) {
-                Ok(_) => return drop(self.origins.insert(path.into(), origin)),
-                Err(error) => refused = schema::allowed(&error.to_string()) + spelling::units(path),
+            match schema::unflatten(&self.values) {
+                Ok(_) => {
+                    self.origins.insert(path.into(), origin);
+                    return;
+                }
+                Err(error) => allowed = schema::describe_allowed(&error.to_string()) + spelling::units_hint(path),
             }
         }
-        self.values.insert(path.into(), before);
-        self.invalid(path, &candidates[0].to_string(), refused, origin);
+
+        self.values.insert(path.into(), previous);
+        self.report_invalid(path, &candidates[0].to_string(), allowed, origin);
     }
 
+    /// Checks the ranges of the final values and the rules between them. Returns the settings, or all errors so far.
     fn finish(mut self) -> Result<Loaded, ConfigErrors> {
-        let settings = schema::settings(&self.values).expect("every value was checked when it was set");
-        for setting in settings.validate() {
-            let origin = self.origins.get(&setting.key).cloned().unwrap_or(Origin::Default);
-            let value = self.values.get(&setting.key).map(ToString::to_string).unwrap_or_default();
-            self.invalid(&setting.key, &value, setting.allowed, origin);
+        let settings = schema::unflatten(&self.values).expect("every value was checked when it was set");
+
+        for invalid in settings.validate() {
+            let origin = self.origins.get(&invalid.key).cloned().unwrap_or(Origin::Default);
+            let value = self.values.get(&invalid.key).map(ToString::to_string).unwrap_or_default();
+            self.report_invalid(&invalid.key, &value, invalid.allowed, origin);
         }
-        if self.errors.is_empty() {
-            self.notices.extend(crate::timing::notices(&settings));
-            Ok(Loaded { settings, notices: self.notices, origins: self.origins })
-        } else {
-            Err(ConfigErrors(self.errors))
+        if !self.errors.is_empty() {
+            return Err(ConfigErrors(self.errors));
         }
+
+        self.notices.extend(crate::timing::notices(&settings));
+        Ok(Loaded { settings, notices: self.notices, origins: self.origins })
     }
 }

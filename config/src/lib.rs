@@ -1,7 +1,13 @@
 //! Combines the options of all crates into one set of settings, and records the origin of each value.
 //!
-//! There are four layers, each over the one before: defaults, the configuration file, `RONDO_*` environment variables,
-//! flags.
+//! There are four layers, each of which overrides the ones before it: the defaults, the configuration file, `RONDO_*`
+//! environment variables, and flags. A setting is identified by its *key* or *path*, in which a dot follows the name of
+//! a section, as in `storage.cache_bytes`.
+//!
+//! Start reading at [`Settings`] in `settings.rs`, and then at [`Sources::load`] in `layers.rs`, which combines the
+//! layers. The crate also has the cluster secret's file format and the text of access tokens.
+//!
+//! # Invariants
 //!
 //! - **F1** An unknown key is an error that names the most similar key. It is never ignored. A key of an earlier
 //!   release stays valid, and gets a notice if it has no effect any more.

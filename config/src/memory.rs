@@ -1,29 +1,43 @@
-//! The memory that a node may use, and defaults that fit into it.
+//! Fits the settings to the memory that a node may use.
+//!
+//! [`memory_bytes`] finds out how much that is. [`Settings::sized_for`] derives defaults from it while the settings are
+//! loaded, and [`Settings::check_memory`] refuses settings that would leave too little memory for requests.
 
 use rondo_platform::MemoryLimits;
 
 use crate::settings::Settings;
 
 const MIB: u64 = 1 << 20;
-/// Memory for the full defaults. If there is more, the system's page cache uses it.
+/// With this much memory, a node gets the full defaults. Most of any further memory is left to the page cache.
 const FULL: u64 = 1 << 30;
 /// The least memory with which a node withstands any load.
 pub const MEMORY_MIN: u64 = 256 * MIB;
-/// By default, a node has no more workers than it has this much memory for. Each has its own buffers and connections.
+/// By default, a node has at most one worker per this much memory, because each has its own buffers and connections.
 const WORKER_BYTES: u64 = 32 * MIB;
 
-/// The block cache gets one part in so many of the memory. It then indexes data of about four times the memory.
+/// The default block cache is the memory divided by this. It can then index about four times as much data as fits in
+/// the memory.
 const CACHE_SHARE: u64 = 32;
 const CACHE_BYTES_MAX: u64 = 4 << 30;
+/// By default, the siblings of one key may take the memory divided by this.
+const SIBLINGS_SHARE: u64 = 64;
+/// By default, the bodies in flight may take at most the memory divided by this.
+const BODIES_SHARE: u64 = 16;
+/// While the disk cannot keep up, there are up to this many memtables.
+const MEMTABLES_MAX: u64 = 5;
 
 /// Returns the memory limit of this process's container or service, or the machine's memory if that is less.
 pub fn memory_bytes() -> u64 {
     usable(rondo_platform::memory_limits())
 }
 
-/// Above a soft limit the system only slows a process down, so a low one is no reason to refuse the start.
+/// Returns the lower of the two limits, but counts the soft limit as at least [`MEMORY_MIN`]. Above a soft limit the
+/// system only slows a process down, so a low one is no reason to refuse to start.
 fn usable(MemoryLimits { hard, soft }: MemoryLimits) -> u64 {
-    soft.map_or(hard, |soft| soft.max(MEMORY_MIN).min(hard))
+    match soft {
+        Some(soft) => soft.max(MEMORY_MIN).min(hard),
+        None => hard,
+    }
 }
 
 /// A node cannot work with this much memory. Says what is needed, or which settings are too high.
@@ -59,19 +73,22 @@ impl Settings {
         }
 
         let settings = self.cache_and_memtable_bytes();
-        if settings > settings_bytes_max(memory) { Err(MemoryError::Settings { settings, memory }) } else { Ok(()) }
+        if settings > settings_bytes_max(memory) {
+            return Err(MemoryError::Settings { settings, memory });
+        }
+        Ok(())
     }
 
+    /// The most memory that these settings allow the caches, the write queue and the memtables to take.
     fn cache_and_memtable_bytes(&self) -> u64 {
         let Self { engine, store, .. } = self;
-
-        // While the disk cannot keep up, there are up to five memtables.
-        let parts =
-            [engine.cache_bytes, store.recent_bytes, engine.queue_bytes, engine.memtable_bytes.saturating_mul(5)];
+        let memtables_bytes = engine.memtable_bytes.saturating_mul(MEMTABLES_MAX);
+        let parts = [engine.cache_bytes, store.recent_bytes, engine.queue_bytes, memtables_bytes];
         parts.into_iter().fold(0, u64::saturating_add)
     }
 
-    /// Shrinks the block cache to the room that the other settings leave. Its default must not keep a node from starting.
+    /// Shrinks the block cache to the room that the other settings leave, so that the cache's default size does not
+    /// keep a node from starting.
     pub(crate) fn fit_block_cache(&mut self, memory: u64) {
         let excess = self.cache_and_memtable_bytes().saturating_sub(settings_bytes_max(memory));
         self.engine.cache_bytes = self.engine.cache_bytes.saturating_sub(excess).max(MIB);
@@ -81,28 +98,38 @@ impl Settings {
     /// in proportion, down to a minimum.
     pub fn sized_for(memory_bytes: u64) -> Self {
         let mut settings = Self::default();
-        let part = |full: u64, least: u64| {
-            let part = u128::from(full) * u128::from(memory_bytes.min(FULL)) / u128::from(FULL);
-            (part as u64).max(least)
-        };
-        settings.worker_threads = (memory_bytes / WORKER_BYTES).clamp(1, settings.worker_threads.into()) as u16;
+
+        let workers_that_fit = memory_bytes / WORKER_BYTES;
+        settings.worker_threads = workers_that_fit.clamp(1, settings.worker_threads.into()) as u16;
+
         let Self { limits, engine, store, .. } = &mut settings;
-        limits.value_bytes = part(limits.value_bytes, MIB);
-        // Each write of a key rewrites all its siblings, and memtables, queues and peers hold several of these rows at a time.
-        // So this limit keeps growing above 1 GiB.
-        limits.siblings_bytes = (memory_bytes / 64).clamp(2 * MIB, limits.siblings_bytes);
-        limits.connections = part(limits.connections, 100);
-        limits.requests_in_flight = part(limits.requests_in_flight, 100);
-        // A value is copied for the log, the peers and the response.
-        limits.body_bytes_in_flight = limits.body_bytes_in_flight.min(memory_bytes / 16).max(2 * limits.value_bytes);
+        limits.value_bytes = scale_down(limits.value_bytes, memory_bytes).max(MIB);
+        limits.connections = scale_down(limits.connections, memory_bytes).max(100);
+        limits.requests_in_flight = scale_down(limits.requests_in_flight, memory_bytes).max(100);
+
+        // Each write of a key rewrites all its siblings, and memtables, queues and peers hold several such rows at a
+        // time. So this limit keeps growing with the memory above 1 GiB.
+        limits.siblings_bytes = (memory_bytes / SIBLINGS_SHARE).clamp(2 * MIB, limits.siblings_bytes);
+
+        // Bodies get only a small share, because a value is copied for the log, the peers and the response.
+        let bodies_bytes = limits.body_bytes_in_flight.min(memory_bytes / BODIES_SHARE);
+        limits.body_bytes_in_flight = bodies_bytes.max(2 * limits.value_bytes);
+
         engine.cache_bytes = (memory_bytes / CACHE_SHARE).clamp(MIB, CACHE_BYTES_MAX);
-        engine.memtable_bytes = part(engine.memtable_bytes, MIB);
-        engine.log_segment_bytes = part(engine.log_segment_bytes, MIB);
-        engine.log_bytes_max = part(engine.log_bytes_max, 12 * MIB);
-        engine.queue_bytes = part(engine.queue_bytes, MIB);
-        store.recent_bytes = part(store.recent_bytes, 0);
+        engine.memtable_bytes = scale_down(engine.memtable_bytes, memory_bytes).max(MIB);
+        engine.log_segment_bytes = scale_down(engine.log_segment_bytes, memory_bytes).max(MIB);
+        engine.log_bytes_max = scale_down(engine.log_bytes_max, memory_bytes).max(12 * MIB);
+        engine.queue_bytes = scale_down(engine.queue_bytes, memory_bytes).max(MIB);
+        store.recent_bytes = scale_down(store.recent_bytes, memory_bytes);
+
         settings
     }
+}
+
+/// Reduces a default in proportion to the memory, if there is less than [`FULL`].
+fn scale_down(full_default: u64, memory_bytes: u64) -> u64 {
+    let scaled = u128::from(full_default) * u128::from(memory_bytes.min(FULL)) / u128::from(FULL);
+    scaled as u64
 }
 
 #[cfg(test)]

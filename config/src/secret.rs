@@ -1,4 +1,10 @@
-//! The cluster secret, with which nodes prove to each other that they belong to the cluster.
+//! The cluster secret, with which nodes prove to each other that they belong to the cluster, and its file.
+//!
+//! The file normally has one secret. While the secret is being [rotated](ClusterSecret::rotate), a line that begins
+//! with `next` or `previous` adds a second one. A node always proves the first secret, and accepts both.
+//!
+//! An editor on Windows may add a byte order mark or CRLF line endings to one node's copy of the file, and the nodes
+//! must still accept each other. So each secret also has a *normalised* form without those additions.
 
 use std::fmt::{self, Write as _};
 use std::fs::{DirBuilder, File};
@@ -8,25 +14,32 @@ use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
-/// The content of a secret file: the secret that nodes prove, without white space around it. While the cluster changes
-/// its secret, a second one that they accept as well follows on a new line. Secrets are never printed.
+/// The permissions that a secret file must not have: any for its group or for other users.
+const FORBIDDEN_MODE: u32 = 0o077;
+/// If root owns the file, its group may read it. An orchestrator mounts a secret as a file that root owns, and an
+/// unprivileged process then reads it through the group.
+const FORBIDDEN_MODE_FOR_ROOT: u32 = 0o037;
+
+/// The secrets in a secret file, without the white space around them. They are never printed.
 ///
-/// A byte order mark and the line ends within a secret are part of what a node proves, because nodes of earlier releases
-/// with the same file accept nothing else. The secret without them is accepted too.
+/// A node proves the first secret as it is written, including any byte order mark and CRLF line endings, because nodes
+/// of earlier releases with the same file accept nothing else. It also accepts the normalised form.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterSecret {
+    /// The secret that this node proves.
     first: String,
+    /// The other secret that this node accepts during a rotation.
     second: Option<(SecondSecret, String)>,
-    /// The same secrets without what an editor has added.
-    plain: Vec<String>,
+    /// The normalised forms of `first` and `second`.
+    normalised: Vec<String>,
 }
 
-/// What the second secret of a file is.
+/// The role of a file's second secret during a rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SecondSecret {
-    /// The one that replaces the first.
+    /// It will replace the first secret.
     Next,
-    /// The one that the first has replaced.
+    /// The first secret has replaced it.
     Previous,
 }
 
@@ -62,39 +75,31 @@ impl ClusterSecret {
     /// Maximum size of the file in bytes.
     pub const BYTES_MAX: u64 = 4_096;
 
-    /// Reads and checks a secret file. Each secret in it must have at least 16 bytes, and other users must not have access
-    /// to the file.
+    /// Reads and checks a secret file. Each secret in it must be at least 16 bytes long, and other users must not have
+    /// access to the file.
     pub fn read(path: &Path) -> Result<Self, SecretError> {
-        let unreadable = |source| SecretError::Unreadable { path: path.into(), source };
-        let metadata = std::fs::metadata(path).map_err(unreadable)?;
-        if !metadata.is_file() {
-            return Err(unreadable(io::Error::other("not a file")));
-        }
-        // An orchestrator mounts the secret as a file of root. An unprivileged process reads it through the group. A
-        // file of any other user needs no access for a group.
-        let mode = metadata.mode() & 0o7777;
-        let forbidden = if metadata.uid() == 0 { 0o037 } else { 0o077 };
-        if mode & forbidden != 0 {
-            return Err(SecretError::Exposed { path: path.into(), mode });
-        }
-        if metadata.len() > Self::BYTES_MAX {
-            return Err(SecretError::TooLong { path: path.into(), bytes: metadata.len() });
-        }
-        let bytes = std::fs::read(path).map_err(unreadable)?;
+        let bytes = read_private_file(path)?;
+
+        // UTF-8 is used exactly as it is written. Only a file in another encoding, such as UTF-16, is converted.
         let decoded = rondo_text::decode(&bytes).ok();
-        let text = std::str::from_utf8(&bytes).ok().or(decoded.as_deref());
-        let (first, second) = split(text.ok_or_else(|| SecretError::NotText { path: path.into() })?);
-        if second.is_some_and(|(_, second)| split(first).1.is_some() || split(second).1.is_some()) {
-            return Err(SecretError::TooMany { path: path.into() });
-        }
-        let checked = |secret: &str| match secret.trim() {
-            secret if secret.len() < Self::BYTES_MIN => {
-                Err(SecretError::TooShort { path: path.into(), bytes: secret.len() })
-            }
-            secret => Ok(secret.to_string()),
+        let Some(text) = std::str::from_utf8(&bytes).ok().or(decoded.as_deref()) else {
+            return Err(SecretError::NotText { path: path.into() });
         };
-        let second = second.map(|(kind, secret)| Ok((kind, checked(secret)?))).transpose()?;
-        Ok(Self { first: checked(first)?, second, plain: decoded.as_deref().map(plain).unwrap_or_default() })
+
+        let (first, second) = split_secrets(text);
+        let second = match second {
+            Some((role, second)) => {
+                if has_second_secret(first) || has_second_secret(second) {
+                    return Err(SecretError::TooMany { path: path.into() });
+                }
+                Some((role, trim_and_check_length(second, path)?))
+            }
+            None => None,
+        };
+        let first = trim_and_check_length(first, path)?;
+
+        let normalised = decoded.as_deref().map(normalised_secrets).unwrap_or_default();
+        Ok(Self { first, second, normalised })
     }
 
     /// Creates a secret file from these random bytes, readable by its owner only. Folders that are missing on its path
@@ -102,6 +107,7 @@ impl ClusterSecret {
     /// the file was created.
     pub fn make(path: &Path, random: &[u8; 32]) -> Result<bool, SecretError> {
         let unwritable = |source| SecretError::Unwritable { path: path.into(), source };
+
         if !path.exists() {
             DirBuilder::new().recursive(true).mode(0o700).create(folder(path)).map_err(unwritable)?;
             match write_new(path, random) {
@@ -111,15 +117,17 @@ impl ClusterSecret {
                 Err(error) => return Err(unwritable(error)),
             }
         }
-        Self::read(path).map(|_| false)
+
+        Self::read(path)?;
+        Ok(false)
     }
 
-    /// Makes the next step of a change of the secret, which needs three. Each must have reached every node before the next
-    /// one. Returns what the second secret of the file is now.
+    /// Takes the next of the three steps that rotate the secret. Each step must have reached every node before the next
+    /// one is taken. Returns the role of the file's second secret afterwards, if it has one.
     ///
-    /// 1. These random bytes become the next secret, which nodes accept.
-    /// 2. They become the first secret, which nodes prove. The previous one is still accepted.
-    /// 3. The previous secret goes.
+    /// 1. The random bytes are added as the next secret, which nodes accept.
+    /// 2. The next secret becomes the first, which nodes prove. The previous one is still accepted.
+    /// 3. The previous secret is removed.
     pub fn rotate(path: &Path, random: &[u8; 32]) -> Result<Option<SecondSecret>, SecretError> {
         let Self { first, second, .. } = Self::read(path)?;
         let (text, second) = match second {
@@ -127,6 +135,7 @@ impl ClusterSecret {
             Some((SecondSecret::Next, next)) => (format!("{next}\nprevious {first}\n"), Some(SecondSecret::Previous)),
             Some((SecondSecret::Previous, _)) => (format!("{first}\n"), None),
         };
+
         rondo_platform::file::replace(path, text.as_bytes())
             .map_err(|source| SecretError::Unchanged { path: path.into(), source })?;
         Ok(second)
@@ -137,65 +146,119 @@ impl ClusterSecret {
         self.first.as_bytes()
     }
 
-    /// Returns all secrets that nodes accept, first the one that they prove.
+    /// Returns all secrets that this node accepts, beginning with the one that it proves.
     pub fn all(&self) -> impl Iterator<Item = &[u8]> {
-        let written = [&self.first].into_iter().chain(self.second.iter().map(|(_, secret)| secret));
-        let plain = self.plain.iter().zip(written.clone()).filter(|(plain, written)| plain != written);
-        written.chain(plain.map(|(plain, _)| plain)).map(String::as_bytes)
+        let second = self.second.iter().map(|(_, secret)| secret);
+        let as_written = std::iter::once(&self.first).chain(second);
+
+        // A normalised form is added only if it differs from the secret as written.
+        let pairs = self.normalised.iter().zip(as_written.clone());
+        let normalised = pairs.filter(|(normalised, written)| normalised != written).map(|(normalised, _)| normalised);
+
+        as_written.chain(normalised).map(String::as_bytes)
     }
 
-    /// Returns [`all`](Self::all), and what other nodes prove if an editor has saved their copy of the file. Clients
-    /// bring contexts and access tokens from those nodes.
+    /// Returns [`all`](Self::all), followed by the forms that another node proves if an editor has added a byte order
+    /// mark or CRLF line endings to its copy of the file. Clients bring contexts and access tokens from such nodes.
     pub fn spellings(&self) -> Vec<Vec<u8>> {
         let mut spellings: Vec<Vec<u8>> = self.all().map(Vec::from).collect();
-        for plain in &self.plain {
+
+        for plain in &self.normalised {
             let crlf = plain.replace('\n', "\r\n");
-            for saved in [format!("\u{feff}{plain}"), format!("\u{feff}{crlf}"), crlf].map(String::into_bytes) {
-                if !spellings.contains(&saved) {
-                    spellings.push(saved);
+            let edited_forms = [format!("\u{feff}{plain}"), format!("\u{feff}{crlf}"), crlf];
+            for edited in edited_forms.map(String::into_bytes) {
+                if !spellings.contains(&edited) {
+                    spellings.push(edited);
                 }
             }
         }
         spellings
     }
 
-    /// Returns what the second secret is, if there is one.
+    /// Returns the role of the second secret, if there is one.
     pub fn second(&self) -> Option<SecondSecret> {
-        self.second.as_ref().map(|(kind, _)| *kind)
+        self.second.as_ref().map(|(role, _)| *role)
     }
 }
 
-/// Returns the secrets of a file without byte order marks, and with LF as their line ends.
-fn plain(text: &str) -> Vec<String> {
-    let (first, second) = split(text);
-    let secrets = [first].into_iter().chain(second.map(|(_, secret)| secret));
-    let plain = secrets.map(|secret| rondo_text::trim(secret).replace("\r\n", "\n"));
-    plain.filter(|secret| secret.len() >= ClusterSecret::BYTES_MIN).collect()
+/// Reads a file, after checking that it is a small regular file to which other users have no access.
+fn read_private_file(path: &Path) -> Result<Vec<u8>, SecretError> {
+    let unreadable = |source| SecretError::Unreadable { path: path.into(), source };
+    let metadata = std::fs::metadata(path).map_err(unreadable)?;
+    if !metadata.is_file() {
+        return Err(unreadable(io::Error::other("not a file")));
+    }
+
+    let mode = metadata.mode() & 0o7777;
+    let is_owned_by_root = metadata.uid() == 0;
+    let forbidden = if is_owned_by_root { FORBIDDEN_MODE_FOR_ROOT } else { FORBIDDEN_MODE };
+    if mode & forbidden != 0 {
+        return Err(SecretError::Exposed { path: path.into(), mode });
+    }
+
+    if metadata.len() > ClusterSecret::BYTES_MAX {
+        return Err(SecretError::TooLong { path: path.into(), bytes: metadata.len() });
+    }
+    std::fs::read(path).map_err(unreadable)
 }
 
-/// Splits the text of a file before the line of its second secret. A secret itself can have several lines.
-fn split(text: &str) -> (&str, Option<(SecondSecret, &str)>) {
-    let kinds = [("\nnext ", SecondSecret::Next), ("\nprevious ", SecondSecret::Previous)];
-    let found = |(word, kind)| text.split_once(word).map(|(first, second)| (first, Some((kind, second))));
-    kinds.into_iter().find_map(found).unwrap_or((text, None))
+fn trim_and_check_length(secret: &str, path: &Path) -> Result<String, SecretError> {
+    let secret = secret.trim();
+    if secret.len() < ClusterSecret::BYTES_MIN {
+        return Err(SecretError::TooShort { path: path.into(), bytes: secret.len() });
+    }
+    Ok(secret.to_string())
+}
+
+/// Returns the secrets of a file without byte order marks, and with LF as their line endings.
+fn normalised_secrets(text: &str) -> Vec<String> {
+    let (first, second) = split_secrets(text);
+    let mut secrets = vec![first];
+    if let Some((_, second)) = second {
+        secrets.push(second);
+    }
+
+    // Normalising can make a secret too short to accept. One that consists only of byte order marks becomes empty.
+    let normalised = secrets.into_iter().map(|secret| rondo_text::trim(secret).replace("\r\n", "\n"));
+    normalised.filter(|secret| secret.len() >= ClusterSecret::BYTES_MIN).collect()
+}
+
+/// Splits the text of a file into its first secret and, if there is one, its second secret with its role. A secret can
+/// have several lines, so only a line that begins with `next` or `previous` starts the second.
+fn split_secrets(text: &str) -> (&str, Option<(SecondSecret, &str)>) {
+    for (marker, role) in [("\nnext ", SecondSecret::Next), ("\nprevious ", SecondSecret::Previous)] {
+        if let Some((first, second)) = text.split_once(marker) {
+            return (first, Some((role, second)));
+        }
+    }
+    (text, None)
+}
+
+fn has_second_secret(text: &str) -> bool {
+    let (_, second) = split_secrets(text);
+    second.is_some()
 }
 
 fn hexadecimal(random: &[u8; 32]) -> String {
-    random.iter().fold(String::new(), |mut text, byte| {
+    let mut text = String::new();
+    for byte in random {
+        // Writing to a `String` cannot fail.
         let _ = write!(text, "{byte:02x}");
-        text
-    })
+    }
+    text
 }
 
-/// Writes the file completely and durably, or not at all.
+/// Creates a secret file completely and durably, or not at all. Fails with `AlreadyExists` if the file exists.
 fn write_new(path: &Path, random: &[u8; 32]) -> io::Result<()> {
     let mut new = NamedTempFile::new_in(folder(path))?;
     writeln!(new, "{}", hexadecimal(random))?;
     new.as_file().sync_all()?;
+
     new.persist_noclobber(path)?;
     File::open(folder(path))?.sync_all()
 }
 
+/// Returns the folder that contains the file, which is `.` for a bare file name.
 fn folder(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

@@ -1,4 +1,10 @@
-//! The settings of a node.
+//! The settings of a node, their defaults, and values that are derived from them.
+//!
+//! [`Settings`] has the top-level settings, and one field for each section of the configuration file. Most sections are
+//! defined by the crate that uses them. `settings/validation.rs` checks the ranges, and the rules between settings.
+
+mod syntax;
+mod validation;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -9,13 +15,17 @@ use rondo_antientropy::AntiEntropyOptions;
 use rondo_coordinator::CoordinatorOptions;
 use rondo_gossip::GossipOptions;
 use rondo_gossip::upgrade::UpgradeOptions;
-use rondo_ring::{ClusterVersion, PartitionCount, ReplicationFactor};
-use rondo_storage::engine::{EngineError, EngineOptions};
+use rondo_ring::{PartitionCount, ReplicationFactor};
+use rondo_storage::engine::EngineOptions;
 use rondo_storage::store::StoreOptions;
 use serde::{Deserialize, Serialize};
 
 use crate::http::HttpLimits;
 use crate::secret::{ClusterSecret, SecretError};
+
+pub use syntax::is_name;
+pub use validation::InvalidSetting;
+pub(crate) use validation::add_invalid;
 
 /// Format of the log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,18 +51,24 @@ pub struct LogOptions {
     pub slow_ms: u32,
 }
 
+impl Default for LogOptions {
+    fn default() -> Self {
+        Self { level: "info".into(), format: LogFormat::Text, slow_ms: 500 }
+    }
+}
+
 impl LogOptions {
     /// What [`Self::is_level`] accepts.
     pub const LEVELS: &str = "off, error, warn, info, debug, trace, and part=level, separated by commas,";
 
     /// Whether a text can be the `level`.
     pub fn is_level(text: &str) -> bool {
-        text.split(',').all(is_directive)
+        text.split(',').all(syntax::is_log_directive)
     }
 
     /// The time from which a request counts as slow. `None`: never.
     pub fn slow(&self) -> Option<Duration> {
-        (self.slow_ms > 0).then(|| Duration::from_millis(self.slow_ms.into()))
+        if self.slow_ms == 0 { None } else { Some(Duration::from_millis(self.slow_ms.into())) }
     }
 }
 
@@ -64,29 +80,6 @@ pub struct TraceOptions {
     pub endpoint: Option<String>,
     /// Percentage of the requests without `traceparent` to trace.
     pub percent: u8,
-}
-
-impl TraceOptions {
-    fn check(&self, invalid: &mut Vec<InvalidSetting>) {
-        let endpoint = self.endpoint.as_deref().unwrap_or("http://collector");
-        let (origin, path) = endpoint.split_at(endpoint.match_indices('/').nth(2).map_or(endpoint.len(), |(at, _)| at));
-        if !is_origin(origin) || origin == "*" || !path.bytes().all(|b| b.is_ascii_graphic() && !b"?#".contains(&b)) {
-            add_invalid(
-                invalid,
-                "traces.endpoint",
-                "must be http://HOST:PORT or https://HOST:PORT, optionally with a path",
-            );
-        }
-        if self.percent > 100 {
-            add_invalid(invalid, "traces.percent", "must be from 0 to 100");
-        }
-    }
-}
-
-impl Default for LogOptions {
-    fn default() -> Self {
-        Self { level: "info".into(), format: LogFormat::Text, slow_ms: 500 }
-    }
 }
 
 /// All settings of a node. [`crate::Sources::load`] creates them and checks them with [`Settings::validate`].
@@ -236,20 +229,14 @@ impl Default for Settings {
     }
 }
 
-/// A value that is not valid, or conflicts with another setting.
-#[derive(Debug, PartialEq, Eq)]
-pub struct InvalidSetting {
-    /// Path of the setting, such as `gossip.heartbeat_ms`.
-    pub key: String,
-    /// What is wrong, and what is allowed.
-    pub allowed: String,
-}
-
 impl Settings {
     /// Reads and checks the files with secrets.
     pub fn check_secrets(&self) -> Result<(), SecretError> {
         let files = [&self.cluster_secret_file, &self.admin_token_file];
-        files.into_iter().flatten().try_for_each(|file| ClusterSecret::read(file).map(drop))
+        for file in files.into_iter().flatten() {
+            ClusterSecret::read(file)?;
+        }
+        Ok(())
     }
 
     /// Returns the `host:port` for the other nodes, given the address that the peer listener is bound to.
@@ -277,212 +264,24 @@ impl Settings {
         self.require_tokens.unwrap_or(!self.on_loopback() && !self.insecure)
     }
 
-    /// What this node gives up although other machines reach it: TLS, access tokens, TLS between nodes, or nothing.
+    /// Names the protections that this node runs without, on a port that other machines can reach.
     pub fn given_up(&self) -> Vec<&'static str> {
-        let (clients, nodes) = (!self.client_addr.ip().is_loopback(), !self.peer_addr.ip().is_loopback());
-        let parts = [
-            ("TLS", clients && self.tls_cert_file.is_none()),
-            ("access tokens", clients && !self.requires_tokens()),
-            ("TLS between nodes", nodes && (self.tls_ca_file.is_none() || self.peer_tls_optional)),
-        ];
-        parts.into_iter().filter(|(_, is_missing)| *is_missing).map(|(name, _)| name).collect()
+        let is_client_port_exposed = !self.client_addr.ip().is_loopback();
+        let is_peer_port_exposed = !self.peer_addr.ip().is_loopback();
+        let requires_peer_tls = self.tls_ca_file.is_some() && !self.peer_tls_optional;
+
+        let mut given_up = Vec::new();
+        if is_client_port_exposed && self.tls_cert_file.is_none() {
+            given_up.push("TLS");
+        }
+        if is_client_port_exposed && !self.requires_tokens() {
+            given_up.push("access tokens");
+        }
+        if is_peer_port_exposed && !requires_peer_tls {
+            given_up.push("TLS between nodes");
+        }
+        given_up
     }
-
-    /// Checks all settings and returns the errors.
-    pub fn validate(&self) -> Vec<InvalidSetting> {
-        let mut invalid = Vec::new();
-        self.check_names(&mut invalid);
-        self.check_numbers(&mut invalid);
-        self.check_addresses(&mut invalid);
-        self.check_certificates(&mut invalid);
-        self.check_exposure(&mut invalid);
-        self.traces.check(&mut invalid);
-        section(&mut invalid, "limits", self.limits.validate().map_err(|e| e.to_string()));
-        section(&mut invalid, "coordinator", self.coordinator.validate().map_err(|e| e.to_string()));
-        section(&mut invalid, "gossip", self.gossip.validate());
-        section(&mut invalid, "anti_entropy", self.anti_entropy.validate().map_err(|e| e.to_string()));
-        section(&mut invalid, "storage", self.engine.validate().map_err(engine_option));
-        section(&mut invalid, "disk", self.store.validate());
-        invalid
-    }
-
-    fn check_names(&self, invalid: &mut Vec<InvalidSetting>) {
-        let region = self.region.iter().map(|region| ("region", region));
-        for (key, value) in [("name", &self.name), ("zone", &self.zone)].into_iter().chain(region) {
-            if !is_name(value) {
-                add_invalid(invalid, key, "must be 1 to 64 characters from A-Z a-z 0-9 . _ -");
-            }
-        }
-        let is_valid = |entry: &str| entry.split_once(':').is_some_and(|(name, label)| is_name(name) && is_name(label));
-        if !self.restored.iter().all(|entry| is_valid(entry)) {
-            add_invalid(invalid, "restored", "expected a member name and a label, such as n2:2026-05-17");
-        }
-        if self.data_dir.as_os_str().is_empty() {
-            add_invalid(invalid, "data_dir", "expected a directory");
-        }
-        if !LogOptions::is_level(&self.log.level) {
-            add_invalid(invalid, "log.level", &format!("{} are allowed", LogOptions::LEVELS));
-        }
-    }
-
-    fn check_numbers(&self, invalid: &mut Vec<InvalidSetting>) {
-        if !(1..=1_000).contains(&self.weight) {
-            add_invalid(invalid, "weight", "must be from 1 to 1,000");
-        }
-        if !(1..=256).contains(&self.worker_threads) {
-            add_invalid(invalid, "worker_threads", "must be from 1 to 256");
-        }
-        if self.peer_timeout_min_ms > 60_000 {
-            add_invalid(invalid, "peer_timeout_min_ms", "must be from 0 to 60,000");
-        }
-        if self.bootstrap_expect.is_some_and(|k| !(1..=64).contains(&k)) {
-            add_invalid(invalid, "bootstrap_expect", "must be from 1 to 64");
-        }
-        let (lowest, highest) = (ClusterVersion::LOWEST.0, ClusterVersion::HIGHEST.0);
-        if !(lowest..=highest).contains(&self.upgrade.founding_version) {
-            add_invalid(invalid, "upgrade.founding_version", &format!("must be from {lowest} to {highest}"));
-        }
-        let lists = [
-            ("seeds", &self.seeds),
-            ("cors_origins", &self.cors_origins),
-            ("allowed_hosts", &self.allowed_hosts),
-            ("restored", &self.restored),
-        ];
-        for (key, list) in lists {
-            if list.len() > 64 {
-                add_invalid(invalid, key, "at most 64 are allowed");
-            }
-        }
-        if let Some(origin) = self.cors_origins.iter().find(|origin| !is_origin(origin)) {
-            let allowed = format!("{origin:?} is neither * nor an origin such as https://shop.example:8443");
-            add_invalid(invalid, "cors_origins", &allowed);
-        }
-        if let Some(host) = self.allowed_hosts.iter().find(|host| !is_host_pattern(host)) {
-            let allowed = format!("{host:?} is not a name such as db.example or *.example, without scheme and port");
-            add_invalid(invalid, "allowed_hosts", &allowed);
-        }
-    }
-
-    fn check_addresses(&self, invalid: &mut Vec<InvalidSetting>) {
-        let named = [("advertise", &self.advertise), ("advertise_client", &self.advertise_client)];
-        let named = named.into_iter().filter_map(|(key, value)| Some((key, value.as_deref()?)));
-        for (key, value) in named.chain(self.seeds.iter().map(|seed| ("seeds", seed.as_str()))) {
-            if !is_host_port(value) {
-                add_invalid(invalid, key, &format!("{value:?} is not host:port with a port from 1 to 65,535"));
-            }
-        }
-        let listeners = [
-            ("peer_addr", self.peer_addr, "advertise", &self.advertise),
-            ("client_addr", self.client_addr, "advertise_client", &self.advertise_client),
-        ];
-        for (key, addr, flag, advertised) in listeners {
-            if addr.ip().is_unspecified() && advertised.is_none() {
-                add_invalid(
-                    invalid,
-                    key,
-                    &format!(
-                        "this node listens on every address: set {flag} to the host:port at which others can reach it"
-                    ),
-                );
-            }
-        }
-        if self.client_addr == self.peer_addr && self.client_addr.port() != 0 {
-            add_invalid(invalid, "peer_addr", "client_addr and peer_addr must be two different addresses");
-        }
-    }
-
-    /// Checks F4.
-    fn check_exposure(&self, invalid: &mut Vec<InvalidSetting>) {
-        if self.on_loopback() {
-            if self.requires_tokens() && self.cluster_secret_file.is_none() {
-                let why = "access tokens need cluster_secret_file, which is used to create the first token";
-                add_invalid(invalid, "require_tokens", why);
-            }
-            return;
-        }
-        let key = if self.client_addr.ip().is_loopback() { "peer_addr" } else { "client_addr" };
-        if self.cluster_secret_file.is_none() {
-            add_invalid(invalid, key, "listening beyond loopback needs cluster_secret_file (--cluster-secret-file)");
-        }
-        if self.insecure {
-            return;
-        }
-        if !self.client_addr.ip().is_loopback() && self.tls_cert_file.is_none() {
-            let why = "listening beyond loopback needs tls_cert_file and tls_key_file (rondo cert creates them), or \
-                insecure = true (--insecure), which runs without TLS and access tokens";
-            add_invalid(invalid, "client_addr", why);
-        }
-        if !self.peer_addr.ip().is_loopback() && self.tls_ca_file.is_none() {
-            let why =
-                "listening beyond loopback needs tls_ca_file for TLS between nodes, or insecure = true (--insecure)";
-            add_invalid(invalid, "peer_addr", why);
-        }
-        if self.require_tokens == Some(false) {
-            add_invalid(invalid, "require_tokens", "listening beyond loopback without tokens needs insecure = true");
-        }
-    }
-}
-
-pub(crate) fn add_invalid(invalid: &mut Vec<InvalidSetting>, key: &str, allowed: &str) {
-    invalid.push(InvalidSetting { key: key.into(), allowed: allowed.into() });
-}
-
-/// Adds the error of a section's own check, which has the form "setting = value: what is allowed".
-fn section(invalid: &mut Vec<InvalidSetting>, name: &str, checked: Result<(), String>) {
-    if let Err(text) = checked {
-        let (setting, rest) = text.split_once(" = ").unwrap_or(("", &text));
-        let allowed = rest.split_once(": ").map_or(rest, |(_, allowed)| allowed);
-        let setting = setting.strip_prefix(&format!("{name}.")).unwrap_or(setting);
-        let key = if setting.is_empty() { name.into() } else { format!("{name}.{setting}") };
-        invalid.push(InvalidSetting { key, allowed: allowed.into() });
-    }
-}
-
-/// Converts the engine's "engine option NAME is VALUE; what is allowed" to the form of the other sections.
-fn engine_option(error: EngineError) -> String {
-    let EngineError::Unopenable(text) = error else { return error.to_string() };
-    let parts = text.strip_prefix("engine option ").and_then(|text| text.split_once("; "));
-    parts.map_or(text.clone(), |(option, allowed)| format!("{}: {allowed}", option.replacen(" is ", " = ", 1)))
-}
-
-/// Whether a text can be the name of a node, a zone or a region.
-pub fn is_name(text: &str) -> bool {
-    let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
-    (1..=64).contains(&text.len()) && text.bytes().all(allowed)
-}
-
-/// Returns true for a level, or a level for a part of the program. A misspelled level is refused: otherwise it would
-/// count as the name of a part, and nothing would be logged.
-fn is_directive(text: &str) -> bool {
-    let levels = ["off", "error", "warn", "info", "debug", "trace"];
-    let (part, level) = text.split_once('=').unwrap_or(("all", text));
-    let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'_' | b':' | b'-');
-    levels.iter().any(|known| known.eq_ignore_ascii_case(level)) && !part.is_empty() && part.bytes().all(allowed)
-}
-
-/// Returns true for `*`, or an origin as browsers send it: with nothing after the host and its port.
-fn is_origin(text: &str) -> bool {
-    let host = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
-    text == "*"
-        || host
-            .is_some_and(|host| !host.is_empty() && host.bytes().all(|b| b.is_ascii_graphic() && !b"/?#@".contains(&b)))
-}
-
-fn is_host_pattern(text: &str) -> bool {
-    let is_address = text.trim_matches(['[', ']']).parse::<std::net::IpAddr>().is_ok();
-    text == "*" || is_address || text.strip_prefix("*.").unwrap_or(text).trim_end_matches('.').split('.').all(is_name)
-}
-
-fn is_host_port(text: &str) -> bool {
-    let Some((host, port)) = text.rsplit_once(':') else { return false };
-    let bracketed = host.starts_with('[') && host.ends_with(']');
-    let plain = |c: char| !c.is_whitespace() && !matches!(c, '/' | '@') && (bracketed || c != ':');
-    let digits = port.bytes().all(|b| b.is_ascii_digit());
-    !host.is_empty()
-        && host.len() <= 255
-        && host.chars().all(plain)
-        && digits
-        && port.parse::<u16>().is_ok_and(|p| p > 0)
 }
 
 /// Returns the host name, or `node` if the host name is not a valid node name. The cluster refuses a second node with

@@ -1,24 +1,31 @@
-//! Settings that are allowed, but weaken a rule that rests on time (docs/reference/timing.md).
+//! Notices about settings that are valid, but weaken a guarantee that depends on timing (docs/reference/timing.md).
+//!
+//! They are collected after the settings have been validated, and do not keep a node from starting.
 
 use rondo_coordinator::put::CLIENT_PATIENCE_MIN;
 
 use crate::Settings;
 
-/// A line for the user about each such setting.
-pub(crate) fn notices(settings: &Settings) -> impl Iterator<Item = String> {
-    let (reap_ms, request_ms) = (settings.anti_entropy.reap_interval_ms, settings.limits.timeout_max_ms);
-    let reaping = (u64::from(reap_ms) < request_ms).then(|| {
-        format!(
+/// Returns one line for the user about each setting that weakens a guarantee.
+pub(crate) fn notices(settings: &Settings) -> Vec<String> {
+    let mut notices = Vec::new();
+
+    let reap_ms = settings.anti_entropy.reap_interval_ms;
+    if u64::from(reap_ms) < settings.limits.timeout_max_ms {
+        notices.push(format!(
             "anti_entropy.reap_interval_ms is below limits.timeout_max_ms: a write that takes longer than {reap_ms} ms \
              can be dropped as if it had been replaced"
-        )
-    });
-    let (forward_ms, client_ms) = (settings.coordinator.forward_patience_ms, CLIENT_PATIENCE_MIN.as_millis());
-    let forwarding = (u128::from(forward_ms) > client_ms).then(|| {
-        format!(
+        ));
+    }
+
+    let forward_ms = settings.coordinator.forward_patience_ms;
+    let client_ms = CLIENT_PATIENCE_MIN.as_millis();
+    if u128::from(forward_ms) > client_ms {
+        notices.push(format!(
             "coordinator.forward_patience_ms is above {client_ms}: a write that its client abandons within \
              {forward_ms} ms can overwrite that client's next write"
-        )
-    });
-    reaping.into_iter().chain(forwarding)
+        ));
+    }
+
+    notices
 }
