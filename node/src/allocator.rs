@@ -1,23 +1,30 @@
-//! The memory allocator. A request makes a few dozen small allocations on one thread, and another thread frees some of them.
-//! glibc's allocator spends a tenth of a node's time on that.
+//! The process's memory allocator, mimalloc, and the calls that make it return memory to the operating system.
+//!
+//! A request makes a few dozen small allocations on one thread, and another thread frees some of them. With glibc's
+//! allocator, that pattern takes a tenth of a node's time.
 #![allow(unsafe_code, reason = "an allocator cannot be written in safe code")]
 
 use std::alloc::{GlobalAlloc, Layout};
 
 use mimalloc::MiMalloc;
 
-/// The alignment that every `malloc` gives to an allocation of at least that size.
+/// The alignment that every `malloc` gives to an allocation of at least this many bytes.
 const MALLOC_ALIGNMENT: usize = 16;
 
-/// mimalloc. Its crate always asks for an aligned block, which takes three times the instructions of a plain one.
+/// A wrapper around [`MiMalloc`] that calls the plain `mi_malloc` where it can. [`MiMalloc`] always asks for an aligned
+/// block, which takes three times as many instructions.
 pub(crate) struct Allocator;
 
-// SAFETY: every block comes from mimalloc, which frees and resizes plain and aligned ones alike. A plain one is used only if it has
-// the alignment anyway, by the rule of the standard library's own allocator.
+// SAFETY: every block comes from mimalloc, which frees and resizes plain and aligned blocks alike. A plain block is
+// used only if it has the requested alignment anyway, by the rule that the standard library's own allocator uses.
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        let is_plain = layout.align() <= MALLOC_ALIGNMENT.min(layout.size());
-        unsafe { if is_plain { libmimalloc_sys::mi_malloc(layout.size()).cast() } else { MiMalloc.alloc(layout) } }
+        let is_malloc_aligned_enough = layout.align() <= MALLOC_ALIGNMENT.min(layout.size());
+        if is_malloc_aligned_enough {
+            unsafe { libmimalloc_sys::mi_malloc(layout.size()).cast() }
+        } else {
+            unsafe { MiMalloc.alloc(layout) }
+        }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
@@ -42,8 +49,10 @@ pub(crate) fn allow_giving_back_small_pages() {
     unsafe { libmimalloc_sys::mi_option_set_default(libmimalloc_sys::mi_option_allow_thp, MAY_SPLIT_HUGE_PAGES) }
 }
 
-/// Returns freed memory to the operating system. mimalloc does so only during later large allocations. An idle node
-/// makes none and would keep half of its memory. Returning each page at once would cost a tenth of a PUT.
+/// Returns freed memory to the operating system.
+///
+/// By itself, mimalloc returns memory only during later large allocations. An idle node makes none, and would keep
+/// half of its memory. Returning each page as soon as it is free would cost a tenth of a PUT.
 pub(crate) fn give_back_memory() {
     // SAFETY: `mi_collect` takes no pointer, and may be called from any thread at any time.
     unsafe { libmimalloc_sys::mi_collect(true) }

@@ -1,4 +1,8 @@
-//! Checks of what belongs to the process and not to its server: certificates, traces, the log, and folders that were set aside.
+//! Health checks on the process around the server: its log, traces, machine, certificates and data directory.
+//!
+//! A check is a function that returns a [`Problem`] while something is wrong. The server runs the checks when it
+//! reports the node's health. Each function here is called once at startup, and registers checks and related metrics.
+//! `name` is always this node's name.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -14,78 +18,106 @@ use rondo_tls::TlsIdentity;
 
 use crate::log::STDERR;
 
-/// Interval at which a node looks whether a folder that was set aside is still there.
-const ASIDE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a node checks whether a folder that was set aside still exists.
+const SET_ASIDE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const SECONDS_PER_DAY: i64 = 86_400;
 
-/// Checks that traces and the log reach their readers. `name` is that of this node.
+/// Checks that traces reach their collector, and that the log reaches the reader of stderr.
 pub(crate) fn add_exports(server: &Server, metrics: &Metrics, name: &str) {
     metrics.register_total("trace_spans_lost", "Spans whose export has failed", rondo_traces::lost_total);
     metrics.register_total("log_lines_dropped", "Lines that stderr did not take", || STDERR.dropped_total());
-    let traces = Problem::TracesLost { member: name.into() };
-    server.add_check(move || rondo_traces::is_failing().then(|| traces.clone()));
-    let log = Problem::LogStalled { member: name.into() };
-    server.add_check(move || STDERR.is_stalled().then(|| log.clone()));
+
+    let traces_lost = Problem::TracesLost { member: name.into() };
+    server.add_check(move || rondo_traces::is_failing().then(|| traces_lost.clone()));
+
+    let log_stalled = Problem::LogStalled { member: name.into() };
+    server.add_check(move || STDERR.is_stalled().then(|| log_stalled.clone()));
 }
 
-/// Checks that no member with the same keys runs on the machine of this pod. Elsewhere, zones say what fails together.
+/// Checks that no member with the same keys runs on the same machine as this pod.
+///
+/// Outside Kubernetes there is no such check, because zones say which nodes fail together.
 pub(crate) fn add_machine(server: &Server) {
-    let Some(machine) = std::env::var("KUBERNETES_NODE_NAME").ok().filter(|name| !name.is_empty()) else { return };
+    let Ok(machine) = std::env::var("KUBERNETES_NODE_NAME") else { return };
+    if machine.is_empty() {
+        return;
+    }
+
     let service = server.service();
     service.overview().set_machine(machine);
     tokio::spawn(async move { service.overview().watch_machines().await });
 }
 
-/// Checks the certificate in use that ends first.
+/// Checks that no certificate in use expires within `warning_days`. Does nothing if the node does not use TLS.
 pub(crate) fn add_certificates(
     server: &Server,
     metrics: &Metrics,
     name: &str,
-    clients: Option<Arc<TlsIdentity>>,
+    client_tls: Option<Arc<TlsIdentity>>,
     warning_days: u16,
 ) {
-    let peers = server.peer_certificates();
-    let first = move || {
-        let clients = clients.iter().map(|port| (port.current().expires_s, Certificate::Client));
-        let peers = peers.iter().map(|files| files.current());
-        let peers =
-            peers.flat_map(|of| [(of.expires_s, Certificate::Peer), (of.authority_expires_s, Certificate::Authority)]);
-        clients.chain(peers).min()
+    // Certificates are reloaded while the node runs, so the gauge and the check look them up each time.
+    let peer_tls = server.peer_certificates();
+    let first_expiry = move || {
+        let client = client_tls.as_ref().map(|tls| tls.current());
+        let peer = peer_tls.as_ref().map(|tls| tls.current());
+        let expiries = [
+            client.map(|client| (client.expires_s, Certificate::Client)),
+            peer.as_ref().map(|peer| (peer.expires_s, Certificate::Peer)),
+            peer.as_ref().map(|peer| (peer.authority_expires_s, Certificate::Authority)),
+        ];
+        expiries.into_iter().flatten().min()
     };
-    if first().is_none() {
+    if first_expiry().is_none() {
         return;
     }
-    let (read, help) = (first.clone(), "When the first certificate in use expires, since 1970");
+
+    let expiry_for_gauge = first_expiry.clone();
+    let help = "When the first certificate in use expires, since 1970";
     metrics.register_gauge("certificate_expiry_timestamp_seconds", help, None, move || {
-        read().map_or(0.0, |(end_s, _)| end_s as f64)
+        expiry_for_gauge().map_or(0.0, |(at_s, _)| at_s as f64)
     });
-    let (name, logged) = (name.to_owned(), Cell::new(None));
+
+    let name = name.to_owned();
+    let last_logged = Cell::new(None);
     server.add_check(move || {
         let now_s = Timestamp::now().as_second();
-        let (at_s, certificate) = first().filter(|(end_s, _)| *end_s < now_s + i64::from(warning_days) * 86_400)?;
-        let problem =
-            Problem::CertificateExpires { member: name.clone(), certificate, at_s, has_expired: at_s < now_s };
-        if logged.replace(Some(problem.clone())).as_ref() != Some(&problem) {
+        let (at_s, certificate) = first_expiry()?;
+        if at_s >= now_s + i64::from(warning_days) * SECONDS_PER_DAY {
+            return None;
+        }
+
+        let has_expired = at_s < now_s;
+        let problem = Problem::CertificateExpires { member: name.clone(), certificate, at_s, has_expired };
+
+        // The check runs again and again, but logs the problem only when it changes.
+        let previous = last_logged.replace(Some(problem.clone()));
+        if previous.as_ref() != Some(&problem) {
             tracing::warn!("{problem}");
         }
         Some(problem)
     });
 }
 
-/// Reports the folders of earlier nodes that were given up with their data, until an operator removes them. Only a start sets
-/// one aside.
+/// Reports each folder that was set aside in the data directory, until an operator removes it.
+///
+/// Such a folder holds the data of an earlier node that was given up. Folders are set aside only at startup, so it is
+/// enough to list them once.
 pub(crate) fn add_set_aside(server: &Server, name: &str, data_dir: &Path) {
     for folder in folders_set_aside(data_dir).unwrap_or_default() {
-        let shown = folder.file_name().unwrap_or_default().display();
-        let problem = Problem::DataSetAside { member: name.into(), folder: shown.to_string() };
-        let is_there = Arc::new(AtomicBool::new(true));
-        let checked = is_there.clone();
-        server.add_check(move || checked.load(Ordering::Relaxed).then(|| problem.clone()));
-        // A check must not wait for the disk.
+        let folder_name = folder.file_name().unwrap_or_default().display();
+        let problem = Problem::DataSetAside { member: name.into(), folder: folder_name.to_string() };
+
+        // A check must not wait for the disk. It therefore reads a flag, which a thread clears when the folder is gone.
+        let exists = Arc::new(AtomicBool::new(true));
+        let exists_for_check = exists.clone();
+        server.add_check(move || exists_for_check.load(Ordering::Relaxed).then(|| problem.clone()));
+
         std::thread::spawn(move || {
             while folder.try_exists().unwrap_or(true) {
-                std::thread::sleep(ASIDE_INTERVAL);
+                std::thread::sleep(SET_ASIDE_POLL_INTERVAL);
             }
-            is_there.store(false, Ordering::Relaxed);
+            exists.store(false, Ordering::Relaxed);
         });
     }
 }

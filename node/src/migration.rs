@@ -1,4 +1,7 @@
-//! Migrates the data of an earlier release before the node starts, and shows the progress meanwhile.
+//! Migrates a data directory from the format of an earlier release, before the node opens its store.
+//!
+//! While the migration runs, the node logs its progress, and answers on the client port: liveness probes succeed, and
+//! all other requests get a 503 that shows the progress.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,30 +15,43 @@ use tokio::sync::watch;
 
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Returns at once if the data has the present format. The process may end at any time: the next start continues.
+/// Migrates the data, or returns at once if it has the current format.
+///
+/// The process may end at any time during a migration. The next start then resumes it.
 pub(crate) async fn run(
     premises: &Premises,
     settings: &Settings,
     http: &SharedHttpState,
     tls: Option<&TlsIdentity>,
 ) -> Result<(), ServerError> {
-    let (directory, options) = (Arc::clone(premises.directory()), settings.engine.clone());
+    let directory = Arc::clone(premises.directory());
+    let options = settings.engine.clone();
     if !directory.needs_migration()? {
         return Ok(());
     }
-    let (report, progress) = watch::channel(MigrationProgress::Copied(0));
+
+    let (progress_sender, progress) = watch::channel(MigrationProgress::Copied(0));
     let waiting_for = || format!("the migration of its data: {}", *progress.borrow());
-    let probes = rondo_http::serve_starting(premises.client_port()?, http, tls, waiting_for);
-    let log = async {
+    let serve_probes = rondo_http::serve_starting(premises.client_port()?, http, tls, waiting_for);
+    let log_progress = async {
         loop {
             tokio::time::sleep(LOG_INTERVAL).await;
             let now = *progress.borrow();
             tracing::info!("migrating: {now}");
         }
     };
-    let migrate = move || directory.migrate(&options, &|now| report.send_modify(|shown| *shown = now));
+
+    let migrate = move || {
+        let report_progress = |latest| progress_sender.send_modify(|shown| *shown = latest);
+        directory.migrate(&options, &report_progress)
+    };
+
+    // The second branch never finishes. It runs until the migration ends, and is then dropped.
     tokio::select! {
-        migrated = tokio::task::spawn_blocking(migrate) => Ok(migrated.map_err(std::io::Error::other)??),
-        ((), never) = async { tokio::join!(probes, log) } => never,
+        joined = tokio::task::spawn_blocking(migrate) => {
+            let migrated = joined.map_err(std::io::Error::other)?;
+            Ok(migrated?)
+        }
+        ((), never) = async { tokio::join!(serve_probes, log_progress) } => never,
     }
 }

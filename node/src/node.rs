@@ -1,4 +1,8 @@
-//! A running node: the ports, the worker threads that serve them, and the drain at the end.
+//! The life of a node, from `rondo server` to its exit.
+//!
+//! 1. [`Node::start`] takes the data directory and the ports, migrates old data, and starts the server and the workers.
+//! 2. [`Node::run`] joins the cluster. The main thread accepts connections and passes them to the worker threads.
+//! 3. After a stop signal, or when the node has left its cluster, [`Node::run`] drains the node and closes the server.
 
 use std::error::Error;
 use std::pin::pin;
@@ -15,20 +19,28 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::checks;
-use crate::pod::{self, Follower};
-use crate::stop::{Drain, OpenConnections, StopSignals, drain_node};
+use crate::pod::{self, PodAgent};
+use crate::stop::{DrainSignals, OpenConnections, StopSignals, drain_node};
 use crate::workers::Workers;
+
+/// How long an idle thread for blocking work lives. While partitions move, dozens of these threads read the disk, and
+/// each keeps memory of its own until it ends.
+const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(1);
+/// The pause after the peer port has failed to accept a connection.
+const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Runs a node until it receives a signal to stop or has left its cluster. Returns `Ok` after the drain.
 pub(crate) fn run(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     let log = crate::log::begin(&settings.log)?;
     descriptors::provide(&mut settings);
     rondo_traces::start(settings.traces.endpoint.as_deref(), &settings.name, settings.traces.percent);
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    // While partitions move, dozens of threads read the disk. Each keeps memory of its own until it ends.
-    let runtime = runtime.enable_all().thread_keep_alive(Duration::from_secs(1)).build()?;
-    let ended = runtime.block_on(async {
+
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE).build()?;
+    let result = runtime.block_on(async {
         let mut signals = StopSignals::listen()?;
+
+        // A signal may interrupt the start, which can include a long migration. Later signals go to `Node::run`.
         tokio::select! {
             biased;
             node = Node::start(settings, log) => node?.run(signals).await?,
@@ -36,102 +48,147 @@ pub(crate) fn run(mut settings: Settings) -> Result<(), Box<dyn Error>> {
         }
         Ok(())
     });
+
     // This does not wait for the runtime's threads, because a name lookup may take half a minute.
     runtime.shutdown_background();
     rondo_traces::finish();
-    ended
+    result
 }
 
+/// A node that has started, but has not joined its cluster or accepted connections yet.
 struct Node {
     server: Server,
     ports: Ports,
     http: Arc<SharedHttpState>,
+    /// The certificate of the client port, if that port uses TLS.
     tls: Option<Arc<TlsIdentity>>,
     workers: Arc<Workers>,
-    drain: Drain,
-    follower: Option<Arc<Follower>>,
+    drain: DrainSignals,
+    /// `None` outside Kubernetes.
+    pod_agent: Option<Arc<PodAgent>>,
 }
 
 impl Node {
     /// Opens the ports, migrates the data if needed, and starts the threads. [`Node::run`] looks for the cluster.
     async fn start(mut settings: Settings, log: Log) -> Result<Self, Box<dyn Error>> {
-        let files = settings.tls_cert_file.as_deref().zip(settings.tls_key_file.as_deref());
-        let tls = files.map(|(certificate, key)| rondo_tls::for_clients(certificate, key)).transpose()?;
-        let (pod, authorities) = (Pod::from_environment(), settings.tls_ca_file.clone());
-        pod.iter().for_each(|pod| pod::listen_as_the_network_needs(pod, &mut settings));
+        let tls = match (&settings.tls_cert_file, &settings.tls_key_file) {
+            (Some(certificate), Some(key)) => Some(rondo_tls::for_clients(certificate, key)?),
+            _ => None,
+        };
+        let pod = Pod::from_environment();
+        if let Some(pod) = &pod {
+            pod::listen_on_ipv6_if_needed(pod, &mut settings);
+        }
+
+        // The premises are the node's secrets, its data directory and its ports.
         let premises = Premises::take(&settings)?;
         settings.name = premises.identify(&settings).await?;
+
+        // An empty pod must join the cluster that its StatefulSet already has, instead of bootstrapping another.
         if let Some(pod) = &pod
             && premises.directory().cluster().is_none()
             && pod::has_cluster(pod).await
         {
             settings.bootstrap_expect = None;
         }
-        let (metrics, threads) = (Arc::new(Metrics::new()), usize::from(settings.worker_threads));
+
+        let metrics = Arc::new(Metrics::new());
         let http = SharedHttpState::new(&settings, log, metrics.clone());
-        let (measured, counted) = (http.clone(), http.clone());
-        let (latencies, requests) = (Box::new(move || measured.latencies()), Box::new(move || counted.requests()));
         crate::migration::run(&premises, &settings, &http, tls.as_deref()).await?;
-        let (name, warning_days) = (settings.name.clone(), settings.certificate_warning_days);
+
+        // The server takes the settings, so the ones that are needed afterwards are copied.
+        let name = settings.name.clone();
         let data_dir = settings.data_dir.clone();
+        let ca_file = settings.tls_ca_file.clone();
+        let warning_days = settings.certificate_warning_days;
+        let worker_count = usize::from(settings.worker_threads);
+
+        let http_for_latencies = http.clone();
+        let http_for_requests = http.clone();
+        let latencies = Box::new(move || http_for_latencies.latencies());
+        let requests = Box::new(move || http_for_requests.requests());
         let (server, ports) = Server::start(premises, settings, &metrics, latencies, requests)?;
+
         checks::add_set_aside(&server, &name, &data_dir);
         checks::add_machine(&server);
         checks::add_exports(&server, &metrics, &name);
         checks::add_certificates(&server, &metrics, &name, tls.clone(), warning_days);
-        let drain = Drain::default();
-        let (make, shared) = (server.worker(), http.clone());
-        let workers = Workers::start(threads, tls.clone(), &drain, move || {
-            let (service, peers) = make();
-            (Http::new(Arc::new(service), shared.clone()), peers)
+
+        let drain = DrainSignals::default();
+        let make_services = server.worker();
+        let http_for_workers = http.clone();
+        let workers = Workers::start(worker_count, tls.clone(), &drain, move || {
+            let (service, peer_server) = make_services();
+            (Http::new(Arc::new(service), http_for_workers.clone()), peer_server)
         })?;
+
         tokio::spawn(rondo_http::dismiss_idle_clients(server.service(), http.clone()));
-        let follower = pod.map(|pod| Follower::start(pod, &server, authorities));
-        Ok(Self { server, ports, http, tls, workers, drain, follower })
+        let pod_agent = pod.map(|pod| PodAgent::start(pod, &server, ca_file));
+        Ok(Self { server, ports, http, tls, workers, drain, pod_agent })
     }
 
+    /// Joins the cluster and serves connections, until a signal arrives or the membership ends. Then stops the node.
     async fn run(self, mut signals: StopSignals) -> Result<(), ServerError> {
-        let Self { server, ports, http, tls, workers, drain, follower } = self;
-        tls.map(|identity| tokio::spawn(identity.follow(|| ())));
+        let Self { server, ports, http, tls, workers, drain, pod_agent } = self;
+        if let Some(identity) = tls {
+            // This reloads the certificate whenever its files change.
+            tokio::spawn(identity.follow(|| ()));
+        }
+
         let open = OpenConnections::default();
         tokio::spawn(accept_peers(ports.peer, workers.clone(), open.clone(), drain.clients.subscribe()));
-        let (dealing, entering, closed) = (workers.clone(), open.clone(), drain.listeners.subscribe());
-        tokio::spawn(async move {
-            let deal = |stream, permit| dealing.serve_client(stream, permit, entering.count_one());
-            rondo_http::accept(ports.client, &http, closed, deal).await;
-        });
+        tokio::spawn(accept_clients(ports.client, http, workers.clone(), open.clone(), drain.listeners.subscribe()));
+
+        // This future joins the cluster, and completes only when the node is no longer a member.
         let mut membership = pin!(server.join());
-        let is_stopped = tokio::select! {
+        let was_told_to_stop = tokio::select! {
             () = signals.wait() => true,
             ended = &mut membership => match ended? {
                 MembershipEnd::Left => false,
+                // These two calls replace the process with a new one, and return only if that fails.
                 MembershipEnd::Removed => return Err(server.begin_again()),
                 MembershipEnd::Outdated => return Err(server.start_again()),
             },
         };
-        let leaving = async {
-            if is_stopped && let Some(follower) = &follower {
+
+        let stop_gracefully = async {
+            // A pod keeps serving until it has left the cluster, or until the cluster can spare it.
+            if was_told_to_stop && let Some(pod_agent) = &pod_agent {
                 tokio::select! {
-                    // A node that was removed does not begin again, because it was told to stop.
+                    // If the node is removed now, it does not restart as a new node, because it was told to stop.
                     ended = &mut membership => drop(ended?),
-                    () = follower.until_it_may_stop() => {}
+                    () = pod_agent.until_it_may_stop() => {}
                 }
             }
+
             tracing::info!("draining");
             server.drain().await;
             drain_node(&drain, &open).await;
             Ok::<_, ServerError>(())
         };
         tokio::select! {
-            ended = leaving => ended?,
+            stopped = stop_gracefully => stopped?,
             () = signals.wait() => tracing::warn!("received a second signal: stopping immediately"),
         }
+
         // This ends the worker threads and the connections that they serve, so it comes after the drain.
         drop(workers);
         server.close()?;
         tracing::info!("stopped");
         Ok(())
     }
+}
+
+/// Distributes the connections of clients to the workers, until `closed` becomes true.
+async fn accept_clients(
+    listener: TcpListener,
+    http: Arc<SharedHttpState>,
+    workers: Arc<Workers>,
+    open: OpenConnections,
+    closed: watch::Receiver<bool>,
+) {
+    let serve = |stream, permit| workers.serve_client(stream, permit, open.count_one());
+    rondo_http::accept(listener, &http, closed, serve).await;
 }
 
 /// Distributes the connections of peers to the workers, until `closed` becomes true.
@@ -147,12 +204,13 @@ async fn accept_peers(
             _ = closed.wait_for(|closed| *closed) => return,
             accepted = listener.accept() => accepted,
         };
+
         match accepted.and_then(|(stream, _)| stream.into_std()) {
             Ok(stream) => workers.serve_peer(stream, open.count_one()),
             Err(error) => {
                 // The process is most likely out of file descriptors. An immediate retry would only waste CPU time.
                 tracing::warn!(%error, "the peer port could not accept a connection");
-                tokio::time::sleep(Duration::from_millis(50)).await;
+                tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
             }
         }
     }

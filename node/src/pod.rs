@@ -1,4 +1,13 @@
-//! A node in a pod: it follows its StatefulSet by the rule of [`Scaling`].
+//! What a node does when it runs in a Kubernetes pod.
+//!
+//! The pods of a cluster belong to a StatefulSet, which numbers them with *ordinals* and removes the highest ones when
+//! it is scaled down. Each node runs a [`PodAgent`], which reads the StatefulSet periodically and compares it with the
+//! cluster's members. The rules for that comparison are in [`Scaling`]. The agent's jobs are in the submodules:
+//!
+//! - `stop` decides, after SIGTERM, whether the node leaves the cluster and when it may stop.
+//! - `publish` records facts about the cluster in ConfigMaps, and `autoscale` steers the autoscaler.
+//! - `isolation` makes the pod unready while it is cut off from the others.
+//! - `rollout` finds broken pods that block a rolling update, and `events` tells the operator about such waits.
 
 mod autoscale;
 mod events;
@@ -21,25 +30,32 @@ use rondo_server::{DoesNotFit, Problem, Server, Service};
 use tokio::time::{Instant, sleep};
 
 /// How often a running node reads its StatefulSet.
-const INTERVAL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Where services have IPv6 addresses, "all addresses" includes those of IPv6.
-pub(crate) fn listen_as_the_network_needs(pod: &Pod, settings: &mut Settings) {
+/// Makes a node that listens on all addresses listen on `::`, if Kubernetes Services have IPv6 addresses. The address
+/// of the API server shows whether they do.
+pub(crate) fn listen_on_ipv6_if_needed(pod: &Pod, settings: &mut Settings) {
+    let services_use_ipv6 = pod.api.host.parse::<Ipv6Addr>().is_ok();
     for address in [&mut settings.client_addr, &mut settings.peer_addr] {
-        if address.ip().is_unspecified() && pod.api.host.parse::<Ipv6Addr>().is_ok() {
+        if services_use_ipv6 && address.ip().is_unspecified() {
             address.set_ip(Ipv6Addr::UNSPECIFIED.into());
         }
     }
 }
 
-/// Whether the pods of this set have founded a cluster before. An empty node must then not found another (G3).
+/// Whether the state ConfigMap records that the pods of this StatefulSet have bootstrapped a cluster before. An empty
+/// node must then not bootstrap another (G3).
 pub(crate) async fn has_cluster(pod: &Pod) -> bool {
-    let name = publish::state_name(pod);
-    let state = pod.api.get(Kind::ConfigMap, &name).await;
-    let state = state.inspect_err(|error| {
-        tracing::warn!(%error, "cannot read the state ConfigMap, so only the seeds can tell whether a cluster exists")
-    });
-    let has_cluster = state.ok().flatten().is_some_and(|state| state["data"]["cluster"].is_string());
+    let name = publish::state_config_map_name(pod);
+    let has_cluster = match pod.api.get(Kind::ConfigMap, &name).await {
+        Ok(Some(state)) => state["data"]["cluster"].is_string(),
+        Ok(None) => false,
+        Err(error) => {
+            tracing::warn!(%error, "cannot read the state ConfigMap, so only the seeds can tell whether a cluster exists");
+            false
+        }
+    };
+
     if has_cluster {
         tracing::info!(
             "this node will join the cluster recorded in the ConfigMap {name}. If all of that cluster's volumes are \
@@ -49,112 +65,154 @@ pub(crate) async fn has_cluster(pod: &Pod) -> bool {
     has_cluster
 }
 
-/// Follows the StatefulSet of this node's pod.
-pub(crate) struct Follower {
+/// Keeps this node in step with its StatefulSet. The background tasks and health checks of a pod share one agent.
+pub(crate) struct PodAgent {
     pod: Pod,
     service: Service,
-    /// The file with the certificates of the nodes' authorities.
-    authorities: Option<PathBuf>,
-    /// The namespace and the StatefulSet, as they were last read.
-    last: Mutex<Option<(String, StatefulSet)>>,
-    /// The right that the last round of requests lacked.
-    refusal: Mutex<Option<KubernetesError>>,
+    /// The file with the CA certificates for TLS between nodes.
+    ca_file: Option<PathBuf>,
+    /// `None` until the StatefulSet has been read successfully.
+    last_read: Mutex<Option<SetSnapshot>>,
+    /// The error of the last poll, if it failed because the pod lacks a permission.
+    permission_error: Mutex<Option<KubernetesError>>,
     /// Why this node has not stopped, although it was told to.
-    waiting: Mutex<Option<Problem>>,
-    /// The broken pods that keep the rollout from getting past this one.
-    blocked: Mutex<Option<Problem>>,
-    /// When this node last saw data move.
-    moved: Mutex<Option<Instant>>,
+    stop_delayed: Mutex<Option<Problem>>,
+    /// Names the broken pods that keep a rollout from getting past this pod.
+    rollout_blocked: Mutex<Option<Problem>>,
+    /// When this node last saw data move between members.
+    data_moved_at: Mutex<Option<Instant>>,
 }
 
-impl Follower {
-    pub(crate) fn start(pod: Pod, server: &Server, authorities: Option<PathBuf>) -> Arc<Self> {
-        let this = Arc::new(Self {
+/// The pod's StatefulSet and its namespace, as read from the API server.
+#[derive(Clone)]
+struct SetSnapshot {
+    namespace: String,
+    set: StatefulSet,
+}
+
+impl PodAgent {
+    /// Creates the agent, registers its health checks and starts its background tasks.
+    pub(crate) fn start(pod: Pod, server: &Server, ca_file: Option<PathBuf>) -> Arc<Self> {
+        let agent = Arc::new(Self {
             pod,
             service: server.service(),
-            authorities,
-            last: Mutex::default(),
-            refusal: Mutex::default(),
-            waiting: Mutex::default(),
-            blocked: Mutex::default(),
-            moved: Mutex::default(),
+            ca_file,
+            last_read: Mutex::default(),
+            permission_error: Mutex::default(),
+            stop_delayed: Mutex::default(),
+            rollout_blocked: Mutex::default(),
+            data_moved_at: Mutex::default(),
         });
-        let checking = Arc::downgrade(&this);
-        server.add_check(move || checking.upgrade()?.check());
-        let checking = Arc::downgrade(&this);
-        server.add_check(move || checking.upgrade()?.blocked.lock().clone());
-        tokio::spawn(this.clone().run());
-        tokio::spawn(this.clone().watch_for_moves());
-        tokio::spawn(this.clone().watch_for_isolation());
-        tokio::spawn(this.clone().watch_for_blocked_rollouts());
-        this
+
+        let weak_agent = Arc::downgrade(&agent);
+        server.add_check(move || weak_agent.upgrade()?.first_problem());
+        let weak_agent = Arc::downgrade(&agent);
+        server.add_check(move || weak_agent.upgrade()?.rollout_blocked.lock().clone());
+
+        tokio::spawn(agent.clone().keep_polling());
+        tokio::spawn(agent.clone().watch_for_moves());
+        tokio::spawn(agent.clone().watch_for_isolation());
+        tokio::spawn(agent.clone().watch_for_blocked_rollouts());
+        agent
     }
 
-    async fn run(self: Arc<Self>) {
+    /// Periodically reads the StatefulSet and publishes the cluster's state.
+    async fn keep_polling(self: Arc<Self>) {
         let mut was_failing = false;
-        let mut low_since = None;
+        // Since when the load has been low enough for fewer pods.
+        let mut low_load_since = None;
+
         loop {
-            let followed = async {
-                self.read().await?;
-                self.publish(&mut low_since).await
-            }
-            .await;
-            if let (Err(error), false) = (&followed, was_failing) {
+            let result = match self.read_stateful_set().await {
+                Ok(()) => self.publish(&mut low_load_since).await,
+                Err(error) => Err(error),
+            };
+
+            // Only the first of a series of failures is logged.
+            if !was_failing && let Err(error) = &result {
                 tracing::warn!(%error, "this node cannot track its StatefulSet");
             }
-            was_failing = followed.is_err();
-            *self.refusal.lock() = followed.err().filter(|error| matches!(error, KubernetesError::Forbidden { .. }));
-            sleep(INTERVAL).await;
+            was_failing = result.is_err();
+
+            *self.permission_error.lock() = match result {
+                Err(error @ KubernetesError::Forbidden { .. }) => Some(error),
+                _ => None,
+            };
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn read(&self) -> Result<(), KubernetesError> {
-        let read = (self.pod.api.namespace().await?, self.pod.stateful_set().await?);
-        *self.last.lock() = Some(read);
+    /// Updates `last_read`. After an error, it keeps its previous value.
+    async fn read_stateful_set(&self) -> Result<(), KubernetesError> {
+        let namespace = self.pod.api.namespace().await?;
+        let set = self.pod.stateful_set().await?;
+        *self.last_read.lock() = Some(SetSnapshot { namespace, set });
         Ok(())
     }
 
+    /// Returns the StatefulSet together with the members of this node's region. Returns `None` until the StatefulSet
+    /// has been read and the node has joined.
     fn scaling(&self) -> Option<Scaling> {
-        let ((_, set), view) = (self.last.lock().clone()?, self.service.view()?);
-        let member = |member: &TopologyMember| Member {
-            ordinal: self.ordinal_of(member),
-            is_leaving: member.role == Role::Leaving,
-            is_down: view.liveness(member.id) == Liveness::Down,
-        };
-        // No member of another region can take a place of this one.
-        let counts =
-            |member: &&TopologyMember| member.role != Role::Lost && view.region(member.id) == view.region(view.this());
-        let members = view.topology().members().iter().filter(counts).map(member).collect();
-        Some(Scaling { set, members, members_needed: view.topology().members_needed(view.this()) })
+        let set = self.last_read.lock().clone()?.set;
+        let view = self.service.view()?;
+
+        let mut members = Vec::new();
+        for member in view.topology().members() {
+            // A member of another region cannot fill a replica slot of this region, so it does not count.
+            if member.role == Role::Lost || view.region(member.id) != view.region(view.this()) {
+                continue;
+            }
+            members.push(Member {
+                ordinal: self.ordinal_of(member),
+                is_leaving: member.role == Role::Leaving,
+                is_down: view.liveness(member.id) == Liveness::Down,
+            });
+        }
+
+        let members_needed = view.topology().members_needed(view.this());
+        Some(Scaling { set, members, members_needed })
     }
 
-    /// Checks whether the other members have room for the data of the pods from this ordinal on.
-    async fn check_space_without(&self, first: u32) -> Result<(), DoesNotFit> {
+    /// Checks whether the other members have room for the data of all pods from `first_ordinal` upwards.
+    async fn check_space_without(&self, first_ordinal: u32) -> Result<(), DoesNotFit> {
         let Some(view) = self.service.view() else { return Ok(()) };
-        let is_surplus = |member: &&TopologyMember| self.ordinal_of(member).is_some_and(|pod| pod >= first);
+
+        let is_surplus =
+            |member: &&TopologyMember| self.ordinal_of(member).is_some_and(|ordinal| ordinal >= first_ordinal);
         let surplus = view.topology().members().iter().filter(is_surplus).map(|member| member.id).collect();
         self.service.admin().check_space_without(surplus).await
     }
 
+    /// Returns the ordinal of a member's pod, or `None` if the member is not a pod of this StatefulSet.
     fn ordinal_of(&self, member: &TopologyMember) -> Option<u32> {
         if member.id == self.service.node_id() { Some(self.pod.ordinal) } else { self.pod.ordinal_of(&member.name) }
     }
 
-    /// Whether this is the lowest pod that is up, which speaks to Kubernetes for all.
+    /// Whether this pod has the lowest ordinal of those that are up. That pod writes to Kubernetes on behalf of all.
     fn is_lowest_up(&self) -> bool {
-        let up = self.scaling().into_iter().flat_map(|scaling| scaling.members).filter(|member| !member.is_down);
-        up.filter_map(|member| member.ordinal).min() == Some(self.pod.ordinal)
+        let Some(scaling) = self.scaling() else { return false };
+
+        let members_up = scaling.members.iter().filter(|member| !member.is_down);
+        let lowest_ordinal = members_up.filter_map(|member| member.ordinal).min();
+        lowest_ordinal == Some(self.pod.ordinal)
     }
 
-    fn check(&self) -> Option<Problem> {
-        let waiting = self.waiting.lock().clone();
-        waiting
-            .or_else(|| self.stranded())
-            .or_else(|| Some(Problem::PodForbidden { error: self.refusal.lock().as_ref()?.to_string() }))
+    /// The pod's main health check. If there are several problems, it returns only the first.
+    fn first_problem(&self) -> Option<Problem> {
+        if let Some(problem) = self.stop_delayed.lock().clone() {
+            return Some(problem);
+        }
+        if let Some(problem) = self.missing_pods() {
+            return Some(problem);
+        }
+
+        let error = self.permission_error.lock().as_ref()?.to_string();
+        Some(Problem::PodForbidden { error })
     }
 
-    fn stranded(&self) -> Option<Problem> {
-        let (namespace, _) = self.last.lock().clone()?;
+    /// Returns a problem if some members have data but no pod.
+    fn missing_pods(&self) -> Option<Problem> {
+        let namespace = self.last_read.lock().clone()?.namespace;
         let (description, remedy) = self.scaling()?.stranded(&namespace, &self.pod.set)?;
         Some(Problem::PodsMissing { description, remedy })
     }

@@ -1,4 +1,7 @@
-//! The orderly shutdown of a node.
+//! The parts of an orderly shutdown: the signals that start it, and the drain that closes the node's connections.
+//!
+//! `Node::run` waits for [`StopSignals`], and later calls [`drain_node`]. The drain closes connections and ports in
+//! stages, so that clients have time to move to other nodes without losing a request.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,23 +10,28 @@ use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-/// How long the node waits after SIGTERM before it closes the idle connections of its peers.
-const DRAIN_NOTICE: Duration = Duration::from_millis(500);
+/// How long a drain waits before it closes the idle connections of peers.
+const PEER_NOTICE: Duration = Duration::from_millis(500);
 /// The client port closes once no client has connected for this long.
-const QUIET: Duration = Duration::from_millis(500);
-/// The client port closes after this time in any case. Then `DRAIN_MAX` limits the wait for open connections.
-const LISTEN_MAX: Duration = Duration::from_secs(5);
-const DRAIN_MAX: Duration = Duration::from_secs(20);
+const QUIET_PERIOD: Duration = Duration::from_millis(500);
+/// The client port closes after this long even if clients keep connecting.
+const QUIET_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a drain waits for open connections after the client port has closed.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// SIGTERM and SIGINT. Their handlers are installed before anything else starts: process 1 of a container does not
-/// receive a signal that it has no handler for, and would run on until it is killed.
+/// SIGTERM and SIGINT.
+///
+/// Their handlers are installed before the node starts. Process 1 of a container does not receive a signal that it has
+/// no handler for, so it would keep running until it is killed.
 pub(crate) struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
 impl StopSignals {
-    /// A signal that arrives from now on is not lost, even if `wait` is called later. SIGHUP is only logged.
+    /// Installs the handlers. A signal that arrives from now on is not lost, even if `wait` is called later. SIGHUP is
+    /// only logged.
     pub(crate) fn listen() -> std::io::Result<Self> {
         let mut hangup = signal(SignalKind::hangup())?;
         tokio::spawn(async move {
@@ -34,7 +42,10 @@ impl StopSignals {
                 );
             }
         });
-        Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
+
+        let terminate = signal(SignalKind::terminate())?;
+        let interrupt = signal(SignalKind::interrupt())?;
+        Ok(Self { terminate, interrupt })
     }
 
     /// Waits until one of the signals has arrived since the last call.
@@ -48,27 +59,47 @@ impl StopSignals {
 
 /// Counts the open connections of clients and peers. A drain waits for them.
 #[derive(Clone, Default)]
-pub(crate) struct OpenConnections(Arc<Counts>);
+pub(crate) struct OpenConnections(Arc<ConnectionCounts>);
 
 #[derive(Default)]
-struct Counts {
+struct ConnectionCounts {
     open: AtomicUsize,
     /// Connections accepted since the start.
-    all: AtomicUsize,
+    accepted_total: AtomicUsize,
 }
 
-/// A counted connection, from its acceptance until this is dropped.
-pub(crate) struct CountedConnection(Arc<Counts>);
+/// A guard that counts one connection as open until it is dropped.
+pub(crate) struct CountedConnection(Arc<ConnectionCounts>);
 
 impl OpenConnections {
     pub(crate) fn count_one(&self) -> CountedConnection {
         self.0.open.fetch_add(1, Ordering::Relaxed);
-        self.0.all.fetch_add(1, Ordering::Relaxed);
+        self.0.accepted_total.fetch_add(1, Ordering::Relaxed);
         CountedConnection(self.0.clone())
     }
 
     fn count(&self) -> usize {
         self.0.open.load(Ordering::Relaxed)
+    }
+
+    /// Returns once a whole [`QUIET_PERIOD`] has passed without a new connection.
+    async fn until_none_arrive(&self) {
+        let mut accepted_before = self.0.accepted_total.load(Ordering::Relaxed);
+        loop {
+            tokio::time::sleep(QUIET_PERIOD).await;
+
+            let accepted = self.0.accepted_total.load(Ordering::Relaxed);
+            if accepted == accepted_before {
+                return;
+            }
+            accepted_before = accepted;
+        }
+    }
+
+    async fn until_all_are_closed(&self) {
+        while self.count() > 0 {
+            tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
+        }
     }
 }
 
@@ -78,34 +109,29 @@ impl Drop for CountedConnection {
     }
 }
 
-/// What a drain closes, in this order.
+/// The stages of a drain, in order. Each becomes true when its stage begins.
 #[derive(Default)]
-pub(crate) struct Drain {
+pub(crate) struct DrainSignals {
+    /// Each response to a client is now the last one on its connection. The peer port closes at this stage too.
     pub(crate) clients: watch::Sender<bool>,
+    /// The idle connections of peers end.
     pub(crate) peers: watch::Sender<bool>,
+    /// The client port closes.
     pub(crate) listeners: watch::Sender<bool>,
 }
 
-/// Drains the node. Every answer is now the last one of its connection, and the peer port closes. Idle connections of peers end
-/// a moment later. The node listens until its clients have gone elsewhere, because a refused connection is a lost request.
-pub(crate) async fn drain_node(drain: &Drain, open: &OpenConnections) {
+/// Goes through the stages of a drain, and then waits a limited time for the remaining connections to end.
+pub(crate) async fn drain_node(drain: &DrainSignals, open: &OpenConnections) {
     drain.clients.send_replace(true);
-    tokio::time::sleep(DRAIN_NOTICE).await;
+
+    tokio::time::sleep(PEER_NOTICE).await;
     drain.peers.send_replace(true);
-    let quiet = async {
-        let mut before = usize::MAX;
-        while std::mem::replace(&mut before, open.0.all.load(Ordering::Relaxed)) != before {
-            tokio::time::sleep(QUIET).await;
-        }
-    };
-    let _ = tokio::time::timeout(LISTEN_MAX, quiet).await;
+
+    // The node listens until its clients have gone elsewhere, because a refused connection is a lost request.
+    let _ = tokio::time::timeout(QUIET_TIMEOUT, open.until_none_arrive()).await;
     drain.listeners.send_replace(true);
-    let ended = async {
-        while open.count() > 0 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    if tokio::time::timeout(DRAIN_MAX, ended).await.is_err() {
+
+    if tokio::time::timeout(CLOSE_TIMEOUT, open.until_all_are_closed()).await.is_err() {
         tracing::warn!(connections = open.count(), "connections are still open at the end of the drain");
     }
 }

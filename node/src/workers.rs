@@ -1,5 +1,8 @@
-//! Worker threads: one `current_thread` runtime per core, each with its own connections to peers. Accepted connections are shared
-//! among as many of them as the load needs. Requests on different workers share only the store.
+//! The worker threads, which serve the connections that the main thread accepts.
+//!
+//! By default there is one worker per core. Each has a single-threaded runtime and its own connections to peers, so
+//! requests on different workers share only the store. Connections are spread over only as many workers as the load
+//! needs: `spread` decides how many, and `placement` moves the connections between them.
 
 mod placement;
 mod spread;
@@ -16,71 +19,99 @@ use rondo_tls::TlsIdentity;
 use tokio::runtime::Builder;
 use tokio::sync::watch;
 
-use crate::stop::{CountedConnection, Drain};
+use crate::stop::{CountedConnection, DrainSignals};
 use placement::Placement;
 
 /// Threads that serve connections until this is dropped. Open connections end with them.
 pub(crate) struct Workers {
     placement: Arc<Placement>,
+    /// Each worker's HTTP server.
     http: Arc<PerWorker<Arc<Http>>>,
-    /// Each has limits of its own, so connections go to all of them in turn, whichever worker serves them.
-    peers: Vec<Arc<PeerServer>>,
+    /// Each worker's server for peers. Each server has limits of its own, so new connections are assigned to all the
+    /// servers in turn, regardless of which worker runs the connection.
+    peer_servers: Vec<Arc<PeerServer>>,
     tls: Option<Arc<TlsIdentity>>,
     /// Whether the connections of clients have to end.
     drain_clients: watch::Receiver<bool>,
     /// Whether the connections of peers have to end.
     drain_peers: watch::Receiver<bool>,
-    next: AtomicUsize,
+    /// The number that the next connection gets. The number determines the connection's worker.
+    next_number: AtomicUsize,
+    /// Nothing is sent on this channel. The threads end when it closes.
     _alive: watch::Sender<()>,
 }
 
 impl Workers {
-    /// Starts `count` threads, at least one. Each of them calls `make` once, inside its runtime, before this returns.
+    /// Starts `count` threads, at least one. Each of them calls `make_servers` once, inside its runtime, before this
+    /// returns.
     pub(crate) fn start(
         count: usize,
         tls: Option<Arc<TlsIdentity>>,
-        drain: &Drain,
-        make: impl Fn() -> (Arc<Http>, Arc<PeerServer>) + Send + Sync + 'static,
+        drain: &DrainSignals,
+        make_servers: impl Fn() -> (Arc<Http>, Arc<PeerServer>) + Send + Sync + 'static,
     ) -> std::io::Result<Arc<Self>> {
-        let runtimes = (0..count).map(|_| Builder::new_current_thread().enable_all().build());
-        let runtimes = runtimes.collect::<Result<Vec<_>, _>>()?;
+        let mut runtimes = Vec::new();
+        for _ in 0..count {
+            runtimes.push(Builder::new_current_thread().enable_all().build()?);
+        }
         let placement = Placement::new(runtimes.iter().map(|runtime| runtime.handle().clone()).collect());
-        let (make, http, alive) = (Arc::new(make), Arc::new(PerWorker::new(count)), watch::Sender::new(()));
-        let (started, peers) = mpsc::channel();
+
+        let make_servers = Arc::new(make_servers);
+        let http = Arc::new(PerWorker::new(count));
+        let alive = watch::Sender::new(());
+        let (peer_server_sender, peer_server_receiver) = mpsc::channel();
+
         for (index, runtime) in runtimes.into_iter().enumerate() {
-            let (make, http, placement) = (make.clone(), http.clone(), placement.clone());
-            let (started, mut alive) = (started.clone(), alive.subscribe());
+            let make_servers = make_servers.clone();
+            let http = http.clone();
+            let placement = placement.clone();
+            let peer_server_sender = peer_server_sender.clone();
+            let mut alive = alive.subscribe();
+
+            let run_worker = async move {
+                let (http_server, peer_server) = make_servers();
+                http.set(http_server);
+                let _ = peer_server_sender.send(peer_server);
+
+                // Connections run as tasks that `placement` spawns on this runtime.
+                tokio::select! {
+                    biased;
+                    () = placement.keep_measuring() => {}
+                    _ = alive.changed() => {}
+                }
+            };
             std::thread::Builder::new().name(format!("worker-{index}")).spawn(move || {
                 workers::enter(index);
-                runtime.block_on(async move {
-                    let (for_clients, for_peers) = make();
-                    http.set(for_clients);
-                    let _ = started.send(for_peers);
-                    tokio::select! {
-                        biased;
-                        () = placement.keep_measuring() => {}
-                        _ = alive.changed() => {}
-                    }
-                });
+                runtime.block_on(run_worker);
             })?;
         }
+
+        // This blocks until every worker has made its servers.
+        let peer_servers = peer_server_receiver.iter().take(count).collect();
+
         Ok(Arc::new(Self {
             placement,
             http,
-            peers: peers.iter().take(count).collect(),
+            peer_servers,
             tls,
             drain_clients: drain.clients.subscribe(),
             drain_peers: drain.peers.subscribe(),
-            next: 0.into(),
+            next_number: 0.into(),
             _alive: alive,
         }))
     }
 
     /// Begins to serve a connection to the client port. Its permit counts towards the connection limit.
     pub(crate) fn serve_client(&self, stream: TcpStream, permit: ConnectionPermit, counted: CountedConnection) {
-        let (tls, http, drain) = (self.tls.clone(), self.http.clone(), self.drain_clients.clone());
-        self.placement.serve(self.next.fetch_add(1, Ordering::Relaxed), async move {
+        let tls = self.tls.clone();
+        let http = self.http.clone();
+        let drain = self.drain_clients.clone();
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+
+        self.placement.serve(number, async move {
             let Ok(stream) = tokio::net::TcpStream::from_std(stream) else { return };
+
+            // A panic ends only this connection, not the process.
             let _ = contained("a connection", rondo_http::serve_connection(stream, tls, permit, http, drain)).await;
             drop(counted);
         });
@@ -88,11 +119,13 @@ impl Workers {
 
     /// Begins to serve a connection to the peer port.
     pub(crate) fn serve_peer(&self, stream: TcpStream, counted: CountedConnection) {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let (peers, drain) = (self.peers[number % self.peers.len()].clone(), self.drain_peers.clone());
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        let peer_server = self.peer_servers[number % self.peer_servers.len()].clone();
+        let drain = self.drain_peers.clone();
+
         self.placement.serve(number, async move {
             let Ok(stream) = tokio::net::TcpStream::from_std(stream) else { return };
-            peers.serve_connection(stream, drain).await;
+            peer_server.serve_connection(stream, drain).await;
             drop(counted);
         });
     }

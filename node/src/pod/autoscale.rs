@@ -1,4 +1,13 @@
-//! Holds the autoscaler while data moves, and keeps the zones even by the rule of [`Autoscaler`].
+//! Steers the StatefulSet's HorizontalPodAutoscaler, if it has one. The lowest pod that is up does this on every poll.
+//!
+//! The autoscaler knows nothing about the cluster, so the node corrects it in two ways:
+//!
+//! - It turns scaling up and scaling down off while they would do harm. For example, moving data to a new pod takes CPU
+//!   time, which the autoscaler would mistake for load from clients.
+//! - In some clusters, a single new pod may not relieve the busiest member, but a new pod in every zone does. The node
+//!   then resizes the StatefulSet itself, to the multiple of the number of zones that [`Autoscaler::resize`] chooses.
+//!
+//! Kubernetes calls the pods of a StatefulSet its "replicas". This file says *pods*, to avoid confusion.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,56 +16,66 @@ use std::time::Duration;
 use rondo_kubernetes::{Autoscaler, Kind, KubernetesError, Pod, Resize, Scaling};
 use rondo_ring::capacity::must_grow_together;
 use rondo_ring::topology::Role;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::Follower;
+use super::PodAgent;
 
 /// The CPU time of a move shows in the autoscaler's metrics for this long.
-const MEASURED_FOR: Duration = Duration::from_secs(60);
+const MOVE_VISIBLE_FOR: Duration = Duration::from_secs(60);
 /// How often a node records that a move is still going on.
 const MOVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-impl Follower {
-    /// Records when data moves. This is a task of its own, because a move can begin and end between two reads of the StatefulSet.
+impl PodAgent {
+    /// Records when data moves. This is a task of its own, because a move can begin and end between two reads of the
+    /// StatefulSet.
     pub(super) async fn watch_for_moves(self: Arc<Self>) {
         loop {
             self.service.until_data_moves().await;
-            *self.moved.lock() = Some(Instant::now());
+            *self.data_moved_at.lock() = Some(Instant::now());
             sleep(MOVE_CHECK_INTERVAL).await;
         }
     }
 
-    /// Takes and returns since when the load has allowed a step down.
+    /// Tells the autoscaler in which directions it may scale, and resizes the StatefulSet if its zones must stay even.
+    ///
+    /// The load must stay low for a while before pods are removed. `low_load_since` is when that wait began. The result
+    /// is its value for the next call, which is `None` unless the wait continues.
     pub(super) async fn autoscale(
         &self,
         scaling: &Scaling,
-        low_since: Option<Instant>,
+        low_load_since: Option<Instant>,
     ) -> Result<Option<Instant>, KubernetesError> {
         let Pod { set, api, .. } = &self.pod;
         let Some(object) = api.get(Kind::HorizontalPodAutoscaler, set).await? else { return Ok(None) };
+        let pods = scaling.set.replicas();
+
+        // This is `Some` if the node resizes the StatefulSet itself.
         let zones = match self.zones_that_grow_together() {
             Some(zones) if self.may_scale().await? => Some(zones),
             _ => None,
         };
-        let has_moved = self.moved.lock().is_some_and(|moved| moved.elapsed() < MEASURED_FOR);
-        // A move that waits for a member may never end, and the others then need help most.
-        let can_grow = !has_moved || scaling.members.iter().any(|member| member.is_down);
-        let can_shrink = !has_moved && scaling.can_shrink();
-        let can_shrink = can_shrink && self.has_space_with(scaling, scaling.set.replicas().saturating_sub(1)).await;
-        let policy = |can| json!({"selectPolicy": if can { "Max" } else { "Disabled" }});
-        let behavior = json!({"scaleUp": policy(can_grow), "scaleDown": policy(can_shrink && zones.is_none())});
+
+        // A move that waits for a member that is down may never end, and the other members then need help most.
+        let has_moved_recently = self.data_moved_at.lock().is_some_and(|at| at.elapsed() < MOVE_VISIBLE_FOR);
+        let can_grow = !has_moved_recently || scaling.members.iter().any(|member| member.is_down);
+        let can_shrink =
+            !has_moved_recently && scaling.can_shrink() && self.data_fits_on(scaling, pods.saturating_sub(1)).await;
+
+        let autoscaler_may_shrink = can_shrink && zones.is_none();
+        let behavior = json!({"scaleUp": policy(can_grow), "scaleDown": policy(autoscaler_may_shrink)});
         api.ensure(Kind::HorizontalPodAutoscaler, set, &json!({"spec": {"behavior": behavior}})).await?;
 
-        let Some((zones, autoscaler)) = zones.zip(Autoscaler::read(&object)) else { return Ok(None) };
-        match autoscaler.resize(scaling.set.replicas(), zones, scaling.members_needed as u32) {
-            Some(Resize::Up(replicas)) => self.scale(replicas).await?,
-            Some(Resize::Down(replicas)) if can_shrink && self.has_space_with(scaling, replicas).await => {
-                let low_since = low_since.unwrap_or_else(Instant::now);
-                if low_since.elapsed() < autoscaler.scale_down_after {
-                    return Ok(Some(low_since));
+        let Some(zones) = zones else { return Ok(None) };
+        let Some(autoscaler) = Autoscaler::read(&object) else { return Ok(None) };
+        match autoscaler.resize(pods, zones, scaling.members_needed as u32) {
+            Some(Resize::Up(target)) => self.scale_to(target).await?,
+            Some(Resize::Down(target)) if can_shrink && self.data_fits_on(scaling, target).await => {
+                let low_load_since = low_load_since.unwrap_or_else(Instant::now);
+                if low_load_since.elapsed() < autoscaler.scale_down_after {
+                    return Ok(Some(low_load_since));
                 }
-                self.scale(replicas).await?;
+                self.scale_to(target).await?;
             }
             Some(Resize::Down(_)) | None => {}
         }
@@ -64,40 +83,54 @@ impl Follower {
     }
 
     /// Whether the data would fit on this many pods.
-    async fn has_space_with(&self, scaling: &Scaling, replicas: u32) -> bool {
-        self.check_space_without(scaling.set.first_ordinal() + replicas).await.is_ok()
+    async fn data_fits_on(&self, scaling: &Scaling, pods: u32) -> bool {
+        let first_removed = scaling.set.first_ordinal() + pods;
+        self.check_space_without(first_removed).await.is_ok()
     }
 
-    /// The number of zones of this set's pods, unless single pods relieve the busiest one in every bucket.
+    /// Returns the number of zones that this StatefulSet's pods are in, if all zones must get a new pod at the same
+    /// time. Returns `None` if a single new pod relieves the busiest member, whatever the bucket.
     fn zones_that_grow_together(&self) -> Option<u32> {
         let view = self.service.view()?;
         let topology = view.topology();
         let region = topology.region(view.this());
-        let near = topology.members().iter().filter(|member| member.role != Role::Lost && member.region() == region);
-        let pods = near.filter(|member| self.pod.ordinal_of(&member.name).is_some());
+
+        let members = topology.members().iter().filter(|member| member.role != Role::Lost && member.region() == region);
+        let pods = members.filter(|member| self.pod.ordinal_of(&member.name).is_some());
         let zones = BTreeSet::from_iter(pods.map(|member| &member.zone)).len();
-        let mut replicas =
-            self.service.buckets().in_force().into_iter().filter_map(|n| topology.replicas_in(region, n));
-        replicas.any(|replicas| must_grow_together(zones, replicas)).then_some(zones as u32)
+
+        for n in self.service.buckets().in_force() {
+            if let Some(replicas_in_region) = topology.replicas_in(region, n)
+                && must_grow_together(zones, replicas_in_region)
+            {
+                return Some(zones as u32);
+            }
+        }
+        None
     }
 
-    /// Charts before 0.5.0 do not grant this right. Their autoscaler must then scale down by itself.
+    /// Whether this pod has permission to resize its StatefulSet. Helm charts before 0.5.0 do not grant it, and their
+    /// autoscaler must then scale down by itself.
     async fn may_scale(&self) -> Result<bool, KubernetesError> {
         match self.pod.api.get(Kind::StatefulSet, &self.scale_subresource()).await {
+            Ok(subresource) => Ok(subresource.is_some()),
             Err(KubernetesError::Forbidden { .. }) => Ok(false),
-            found => Ok(found?.is_some()),
+            Err(error) => Err(error),
         }
     }
 
-    async fn scale(&self, replicas: u32) -> Result<(), KubernetesError> {
-        tracing::info!(replicas, "scaling the StatefulSet, to keep its zones even");
-        self.pod
-            .api
-            .ensure(Kind::StatefulSet, &self.scale_subresource(), &json!({"spec": {"replicas": replicas}}))
-            .await
+    async fn scale_to(&self, pods: u32) -> Result<(), KubernetesError> {
+        tracing::info!(replicas = pods, "scaling the StatefulSet, to keep its zones even");
+        let fields = json!({"spec": {"replicas": pods}});
+        self.pod.api.ensure(Kind::StatefulSet, &self.scale_subresource(), &fields).await
     }
 
     fn scale_subresource(&self) -> String {
         format!("{}/scale", self.pod.set)
     }
+}
+
+/// The autoscaler's policy that turns one direction of scaling on or off.
+fn policy(is_allowed: bool) -> Value {
+    json!({"selectPolicy": if is_allowed { "Max" } else { "Disabled" }})
 }

@@ -1,58 +1,97 @@
-//! What the lowest pod that is up tells Kubernetes about the cluster.
+//! Publishes facts about the cluster to Kubernetes. The lowest pod that is up does this for all, on every poll.
+//!
+//! It fills in two ConfigMaps, and then steers the autoscaler:
+//!
+//! - `SET-state`, the *state ConfigMap*, has the cluster's ID and size. An empty pod learns from it that a cluster
+//!   exists, and the Helm chart reads it, for example to set the disruption budget.
+//! - `SET-ca` has the CA certificates.
 
 use rondo_kubernetes::{Kind, KubernetesError, Pod, Scaling};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::Follower;
+use super::PodAgent;
 
-/// The ConfigMap that empty pods and the chart read.
-pub(super) fn state_name(pod: &Pod) -> String {
+/// The smallest replication factor at which a majority remains when one replica is down.
+const FAULT_TOLERANT_N_MIN: u8 = 3;
+
+pub(super) fn state_config_map_name(pod: &Pod) -> String {
     format!("{}-state", pod.set)
 }
 
-/// An object that the pod may not even read is not meant for it. The API server refuses that also if there is none.
-fn optional(result: Result<(), KubernetesError>) -> Result<(), KubernetesError> {
-    if matches!(result, Err(KubernetesError::Forbidden { verb: "get", .. })) { Ok(()) } else { result }
+/// Ignores the error that the pod may not read an object, because such an object is not meant for the pod. The API
+/// server returns this error whether or not the object exists.
+fn ignore_forbidden_read(result: Result<(), KubernetesError>) -> Result<(), KubernetesError> {
+    match result {
+        Err(KubernetesError::Forbidden { verb: "get", .. }) => Ok(()),
+        other => other,
+    }
 }
 
-impl Follower {
-    /// `low_since`: since when the load has allowed fewer pods.
-    pub(super) async fn publish(&self, low_since: &mut Option<Instant>) -> Result<(), KubernetesError> {
-        // A round that ends early has not seen the load, so the wait begins again.
-        let was_low_since = low_since.take();
-        let (Some(scaling), Some(cluster)) = (self.scaling(), self.service.cluster_id()) else { return Ok(()) };
-        let Pod { set, api, .. } = &self.pod;
+impl PodAgent {
+    /// Updates the ConfigMaps and the autoscaler, if this is the lowest pod that is up.
+    ///
+    /// `low_load_since` carries, from one poll to the next, the time since which the load has allowed fewer pods.
+    pub(super) async fn publish(&self, low_load_since: &mut Option<Instant>) -> Result<(), KubernetesError> {
+        // A poll that returns early has not seen the load, so the wait for a scale-down then starts again.
+        let previous_low_load_since = low_load_since.take();
+
+        let Some(scaling) = self.scaling() else { return Ok(()) };
+        let Some(cluster) = self.service.cluster_id() else { return Ok(()) };
         if !self.is_lowest_up() {
             return Ok(());
         }
-        optional(api.ensure(Kind::ConfigMap, &state_name(&self.pod), &self.state(cluster, &scaling)).await)?;
-        if let Some(certificates) = self.authorities().await {
-            optional(
-                api.ensure(Kind::ConfigMap, &format!("{set}-ca"), &json!({"data": {"ca.crt": certificates}})).await,
-            )?;
+
+        let Pod { set, api, .. } = &self.pod;
+        let state = self.state_fields(cluster, &scaling);
+        ignore_forbidden_read(api.ensure(Kind::ConfigMap, &state_config_map_name(&self.pod), &state).await)?;
+
+        if let Some(certificates) = self.read_ca_certificates().await {
+            let fields = json!({"data": {"ca.crt": certificates}});
+            ignore_forbidden_read(api.ensure(Kind::ConfigMap, &format!("{set}-ca"), &fields).await)?;
         }
-        let held = self.autoscale(&scaling, was_low_since).await.map(|since| *low_since = since);
-        if scaling.set.is_autoscaled() { held } else { optional(held) }
+
+        match self.autoscale(&scaling, previous_low_load_since).await {
+            Ok(since) => {
+                *low_load_since = since;
+                Ok(())
+            }
+            // The pod needs access to the autoscaler only if one controls the StatefulSet.
+            Err(error) if scaling.set.is_autoscaled() => Err(error),
+            Err(error) => ignore_forbidden_read(Err(error)),
+        }
     }
 
-    fn state(&self, cluster: u128, scaling: &Scaling) -> Value {
-        let n = self.service.buckets().defaults().n.get();
-        // A bucket with one or two replicas can spare none. Its user has accepted that, so it blocks no drain.
-        let smallest =
-            self.service.buckets().in_force().into_iter().map(|n| n.get()).filter(|n| *n >= 3).fold(n, u8::min);
+    /// Returns the contents of the state ConfigMap.
+    fn state_fields(&self, cluster: u128, scaling: &Scaling) -> Value {
+        let default_n = self.service.buckets().defaults().n.get();
+
+        // A bucket with one or two replicas can spare none. Its user has accepted that, so it does not block drains.
+        let factors = self.service.buckets().in_force().into_iter().map(|n| n.get());
+        let smallest_n = factors.filter(|n| *n >= FAULT_TOLERANT_N_MIN).fold(default_n, u8::min);
+
+        // This many pods can be down while a majority of each key's replicas remains.
+        let spare_pods = (smallest_n - 1) / 2;
+
         json!({"data": {
             "cluster": format!("{cluster:032x}"),
             "members": scaling.members.len().to_string(),
-            "n": n.to_string(),
+            "n": default_n.to_string(),
             "owners": scaling.members_needed.to_string(),
-            "spare": ((smallest - 1) / 2).to_string(),
+            "spare": spare_pods.to_string(),
         }})
     }
 
-    async fn authorities(&self) -> Option<String> {
-        let file = self.authorities.clone()?;
-        let text = tokio::task::spawn_blocking(move || rondo_text::read_pem(&file)).await.ok()?.ok()?;
-        (!text.contains("PRIVATE KEY")).then_some(text)
+    /// Returns the text of the CA file, or `None` if there is nothing that can be published.
+    async fn read_ca_certificates(&self) -> Option<String> {
+        let file = self.ca_file.clone()?;
+        let read_result = tokio::task::spawn_blocking(move || rondo_text::read_pem(&file)).await.ok()?;
+        let text = read_result.ok()?;
+
+        // A ConfigMap is not secret, so a file that also holds a key must not be copied there.
+        if text.contains("PRIVATE KEY") {
+            return None;
+        }
+        Some(text)
     }
 }

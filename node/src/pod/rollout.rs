@@ -1,46 +1,56 @@
-//! Names the broken pods that block a rollout.
+//! Finds the broken pods that block a rollout (a rolling update of the StatefulSet), and reports them.
 //!
-//! Kubernetes updates pods from the highest ordinal down, and waits for each. If that pod in turn waits for a lower one that only the
-//! update can fix, neither ever moves. Deleting the broken pod gives it the new template. That is left to the operator, because no node
-//! can know whether the new template works: a bad one would break a pod that was about to come back by itself.
+//! Kubernetes updates pods from the highest ordinal down, and waits for each. That can deadlock:
+//!
+//! 1. Pod 0 is broken, and only the new pod template can fix it.
+//! 2. Kubernetes begins with pod 2, which does not stop, or does not become ready, while pod 0 is down.
+//! 3. The rollout waits for pod 2, so it never reaches pod 0.
+//!
+//! Deleting the broken pod gives it the new template. That is left to the operator, because no node can know whether
+//! the new template works: a bad one would break a pod that was about to come back by itself.
 
 use std::sync::Arc;
 
 use rondo_server::{Problem, Readiness};
 use tokio::time::sleep;
 
-use super::events::Reported;
-use super::{Follower, INTERVAL};
+use super::events::ReportLimiter;
+use super::{POLL_INTERVAL, PodAgent};
 
-impl Follower {
+impl PodAgent {
+    /// Periodically looks for broken pods, and reports them in the health check, the log and an event.
     pub(super) async fn watch_for_blocked_rollouts(self: Arc<Self>) {
-        let mut reported = Reported::default();
+        let mut limiter = ReportLimiter::default();
         loop {
-            sleep(INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
+
             let broken = self.pods_that_block_the_rollout().await;
             if broken.is_empty() {
-                *self.blocked.lock() = None;
+                *self.rollout_blocked.lock() = None;
                 continue;
             }
 
             let problem = Problem::RolloutBlocked { pods: broken, namespace: self.namespace().await };
-            *self.blocked.lock() = Some(problem.clone());
-            self.report(&mut reported, "RolloutBlocked", &problem).await;
+            *self.rollout_blocked.lock() = Some(problem.clone());
+            self.report(&mut limiter, "RolloutBlocked", &problem).await;
         }
     }
 
+    /// Returns the names of the lower pods that are broken and still have an old template. Returns none unless a
+    /// rollout would be waiting for this pod.
     async fn pods_that_block_the_rollout(&self) -> Vec<String> {
-        let holds_up_rollout = self.waiting.lock().is_some() || self.service.readiness() != Readiness::Ready;
+        let is_waiting_to_stop = self.stop_delayed.lock().is_some();
+        let holds_up_rollout = is_waiting_to_stop || self.service.readiness() != Readiness::Ready;
         if !holds_up_rollout {
             return Vec::new();
         }
         let Some(scaling) = self.scaling() else { return Vec::new() };
-        let is_up = |ordinal| scaling.members.iter().any(|member| member.ordinal == Some(ordinal) && !member.is_down);
 
+        // Only the lower pods matter, because Kubernetes reaches the higher ones by itself.
         let mut broken = Vec::new();
-        // Kubernetes reaches the higher pods by itself.
         for ordinal in scaling.set.first_ordinal()..self.pod.ordinal {
-            if !is_up(ordinal) && self.pod.is_broken_and_outdated(&scaling.set, ordinal).await.unwrap_or(false) {
+            let is_up = scaling.members.iter().any(|member| member.ordinal == Some(ordinal) && !member.is_down);
+            if !is_up && self.pod.is_broken_and_outdated(&scaling.set, ordinal).await.unwrap_or(false) {
                 broken.push(self.pod.name_of(ordinal));
             }
         }

@@ -1,7 +1,9 @@
-//! What a pod does after SIGTERM (docs/decisions/0101-stopping-safely.md).
+//! What a node in a pod does between SIGTERM and its drain (docs/decisions/0101-stopping-safely.md).
 //!
-//! If its StatefulSet was scaled down, the node leaves the cluster. In every other case it stays a member, and keeps serving its peers
-//! until [`Service::drain_if_safe`](rondo_server::Service::drain_if_safe) lets it stop.
+//! If its StatefulSet was scaled down, the pod is *surplus*: it will not return, so the node leaves the cluster and
+//! gives its data to the others. In every other case the node stays a member, and keeps serving its peers until
+//! [`Service::drain_if_safe`](rondo_server::Service::drain_if_safe) lets it stop. Either wait is cut short when the
+//! pod's grace period, after which Kubernetes kills it, is about to end.
 
 use std::time::Duration;
 
@@ -12,20 +14,23 @@ use rondo_ring::topology::{Change, Role};
 use rondo_server::{Problem, SpaceCheck};
 use tokio::time::{Instant, sleep};
 
-use super::Follower;
-use super::events::Reported;
+use super::PodAgent;
+use super::events::ReportLimiter;
 
 /// How often a node that was told to stop reads its StatefulSet and its pod.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The time in which the voters decide on a request.
+/// How long the voters may take to decide on a requested membership change.
 const DECIDED_WITHIN: Duration = Duration::from_secs(15);
-/// A node that is to leave before it has joined waits this long for its admission. It could be a member without a pod otherwise.
+/// How long a surplus node that has not joined yet waits to be admitted. If it stopped at once, it could still be
+/// admitted afterwards, and would then be a member without a pod.
 const JOINED_WITHIN: Duration = Duration::from_secs(30);
 /// What a node logs if it stops without having handed over its writes.
 const KEEP_VOLUME: &str = "keep its volume, which may hold the only copies of some writes";
 
-impl Follower {
-    /// Returns when the node should stop as a member, and never if it leaves in time.
+impl PodAgent {
+    /// Returns when the node should stop although it is still a member.
+    ///
+    /// If the node leaves the cluster in time, this never returns. The caller waits for that outcome separately.
     pub(crate) async fn until_it_may_stop(&self) {
         tokio::select! {
             biased;
@@ -43,18 +48,20 @@ impl Follower {
     }
 
     async fn until_out_of_time(&self) {
-        // If the pod cannot be read, the kubelet still ends the original grace period.
+        // Errors can be ignored, because the kubelet still kills the pod when its original grace period ends.
         while !self.pod.is_out_of_time().await.unwrap_or(false) {
             sleep(INTERVAL).await;
         }
     }
 
+    /// Does this node's part in any scale-down, and returns once the node may stop as a member.
     async fn until_it_can_be_spared(&self) {
         let began = Instant::now();
-        let mut leave_requested = None;
-        let mut reported = Reported::default();
+        let mut leave_requested_at = None;
+        let mut limiter = ReportLimiter::default();
+
         loop {
-            if let Err(error) = self.read().await {
+            if let Err(error) = self.read_stateful_set().await {
                 tracing::warn!(%error, "cannot read the StatefulSet; using its last known state");
                 if self.has_lost_access(&error) {
                     tracing::warn!("this pod has lost its access to Kubernetes and cannot wait; {KEEP_VOLUME}");
@@ -63,80 +70,97 @@ impl Follower {
             }
 
             if let Some(problem) = self.lack_of_space().await {
-                *self.waiting.lock() = Some(problem.clone());
-                self.report(&mut reported, "WaitingForSpace", &problem).await;
-            } else if self.is_busy_with_scale_down(began, &mut leave_requested).await {
-                *self.waiting.lock() = None;
-            } else if self.may_stop(&mut reported).await {
+                *self.stop_delayed.lock() = Some(problem.clone());
+                self.report(&mut limiter, "WaitingForSpace", &problem).await;
+            } else if self.is_busy_with_scale_down(began, &mut leave_requested_at).await {
+                *self.stop_delayed.lock() = None;
+            } else if self.may_stop(&mut limiter).await {
                 return;
             }
             sleep(INTERVAL).await;
         }
     }
 
-    /// An uninstall deletes the pod's account, and a forced deletion of the pod invalidates its token. Nothing could then cut a wait short.
+    /// Whether Kubernetes has withdrawn the pod's access. An uninstall deletes the pod's account, and a forced deletion
+    /// of the pod invalidates its token. The node must not wait then, because nothing could cut the wait short.
     fn has_lost_access(&self, error: &KubernetesError) -> bool {
-        let had_access = self.last.lock().is_some();
+        let had_access = self.last_read.lock().is_some();
         had_access && matches!(error, KubernetesError::Unauthorized | KubernetesError::Forbidden { .. })
     }
 
+    /// Whether the StatefulSet, as last read, was scaled down and no longer includes this pod.
     fn is_surplus(&self) -> bool {
-        self.last.lock().as_ref().is_some_and(|(_, set)| set.scale_down(self.pod.ordinal) == ScaleDown::Leave)
+        let last_read = self.last_read.lock();
+        last_read.as_ref().is_some_and(|snapshot| snapshot.set.scale_down(self.pod.ordinal) == ScaleDown::Leave)
     }
 
-    /// Why this node cannot begin to leave. The higher pods leave too, so their data counts as well.
+    /// Returns a problem if this node should begin to leave, but the remaining members have no room for its data. The
+    /// higher pods leave too, so their data counts as well.
     async fn lack_of_space(&self) -> Option<Problem> {
         let role = self.service.view()?.topology().member(self.service.node_id())?.role;
-        if role != Role::Normal || self.scaling()?.step(self.pod.ordinal) != Step::Leave {
+        let is_about_to_leave = role == Role::Normal && self.scaling()?.step(self.pod.ordinal) == Step::Leave;
+        if !is_about_to_leave {
             return None;
         }
 
-        let does_not_fit = self.check_space_without(self.pod.ordinal).await.err()?;
+        let Err(does_not_fit) = self.check_space_without(self.pod.ordinal).await else { return None };
         let reason =
             format!("it cannot leave, because {does_not_fit}. Scale up again, enlarge the volumes, or delete data");
-        Some(Problem::PodWaits { pod: self.pod.name_of(self.pod.ordinal), namespace: self.namespace().await, reason })
+        let pod = self.pod.name_of(self.pod.ordinal);
+        Some(Problem::PodWaits { pod, namespace: self.namespace().await, reason })
     }
 
-    /// Takes this node's next step in a scale-down. Returns false if it has none.
-    async fn is_busy_with_scale_down(&self, began: Instant, leave_requested: &mut Option<Instant>) -> bool {
+    /// Takes this node's next step in a scale-down. Returns true if the node must keep running for the scale-down.
+    ///
+    /// `began` is when the node was told to stop. `leave_requested_at` is when its request to leave was last accepted.
+    async fn is_busy_with_scale_down(&self, began: Instant, leave_requested_at: &mut Option<Instant>) -> bool {
         let (Some(scaling), Some(view)) = (self.scaling(), self.service.view()) else {
+            // The node has not joined yet, or has never read its StatefulSet.
             return self.is_surplus() && began.elapsed() < JOINED_WITHIN;
         };
+
         let this = self.service.node_id();
         let role = view.topology().member(this).map(|member| member.role);
 
         match (scaling.step(self.pod.ordinal), role) {
+            // The pod is surplus, and has not begun to leave.
             (Step::Leave, Some(Role::Normal)) => {
-                *leave_requested = self.request(Change::Leave(this)).await.then(Instant::now);
+                let is_accepted = self.request_change(Change::Leave(this)).await;
+                *leave_requested_at = if is_accepted { Some(Instant::now()) } else { None };
                 true
             }
+            // The node is leaving, but must stay after all, because surplus members hand their data to it.
             (Step::Receive, Some(Role::Leaving)) => {
-                self.request(Change::Stay(this)).await;
+                self.request_change(Change::Stay(this)).await;
                 true
             }
+            // There is nothing to request, so the node waits while the data moves.
             (Step::Leave | Step::Receive, _) => true,
-            // The pod is wanted again, but its leave may yet be decided. Only a restart after that decision cancels it.
-            (Step::Stop, Some(Role::Normal)) => leave_requested.is_some_and(|at| at.elapsed() < DECIDED_WITHIN),
-            // The node has left, and delivers its last hints.
-            (Step::Stop, None) => leave_requested.is_some(),
+            // The pod is wanted again, but the voters may still decide on an earlier request to leave. The node waits
+            // for that decision, because only a restart after it cancels the leave.
+            (Step::Stop, Some(Role::Normal)) => leave_requested_at.is_some_and(|at| at.elapsed() < DECIDED_WITHIN),
+            // The node is no member. If it asked to leave, it has now left, and is delivering its last hints.
+            (Step::Stop, None) => leave_requested_at.is_some(),
             (Step::Stop, Some(_)) => false,
         }
     }
 
-    /// Returns whether the request was accepted.
-    async fn request(&self, change: Change) -> bool {
-        // `lack_of_space` has checked the whole scale-down.
-        let by = "the scaled-down StatefulSet".into();
-        let requested = self.service.admin().request_change(change, by, SpaceCheck::Ignore).await;
+    /// Requests a membership change, and returns whether the request was accepted.
+    async fn request_change(&self, change: Change) -> bool {
+        let requested_by = "the scaled-down StatefulSet".into();
+
+        // The space is not checked again, because `lack_of_space` has checked it for the whole scale-down.
+        let requested = self.service.admin().request_change(change, requested_by, SpaceCheck::Ignore).await;
         if let Err(refused) = &requested {
             tracing::warn!(%refused, "the membership change was refused; this node will retry");
         }
         requested.is_ok()
     }
 
-    /// Whether this node may stop now. If not, it says why in the status, in its log and in an event.
-    async fn may_stop(&self, reported: &mut Reported) -> bool {
-        // A node that has not joined yet is no replica of anything.
+    /// Drains this node if that is safe, and returns whether it may stop now. If it may not, the reason is reported in
+    /// the status, in the log and in an event.
+    async fn may_stop(&self, limiter: &mut ReportLimiter) -> bool {
+        // A node that has not joined yet holds no replicas.
         let Some(view) = self.service.view() else { return true };
 
         let Err(reason) = self.service.drain_if_safe(view.this(), "Kubernetes").await else { return true };
@@ -149,26 +173,34 @@ impl Follower {
 
         let pod = self.pod.name_of(self.pod.ordinal);
         let problem = Problem::PodWaits { pod, namespace: self.namespace().await, reason };
-        *self.waiting.lock() = Some(problem.clone());
-        self.report(reported, "WaitingForQuorum", &problem).await;
+        *self.stop_delayed.lock() = Some(problem.clone());
+        self.report(limiter, "WaitingForQuorum", &problem).await;
         false
     }
 
-    /// Whether the whole set is going away: it was deleted or scaled to 0, or its namespace was deleted. In the last case, Kubernetes
-    /// removes the pods before their StatefulSet, so only the pods show it.
+    /// Whether the whole StatefulSet is going away: it was deleted or scaled to 0, or its namespace was deleted.
+    ///
+    /// This looks at the pods, because when a namespace is deleted, Kubernetes removes them before their StatefulSet.
     async fn are_all_stopping(&self, view: &View) -> bool {
         let others = view.topology().members().iter().filter(|member| member.id != view.this());
-        let (of_this_set, elsewhere): (Vec<_>, Vec<_>) = others.partition(|it| self.pod.ordinal_of(&it.name).is_some());
-        // The only pod of a set would otherwise never wait.
+        let (of_this_set, elsewhere): (Vec<_>, Vec<_>) =
+            others.partition(|member| self.pod.ordinal_of(&member.name).is_some());
+
+        // The only pod of a StatefulSet looks at the members outside it, because otherwise it would never wait.
         let others = if of_this_set.is_empty() { elsewhere } else { of_this_set };
 
-        let findings = self.service.overview().findings(view).await;
-        let mut running = others.iter().filter_map(|member| findings.get(&member.id));
-        if !running.all(|found| found.problems.iter().any(|problem| problem.check() == Some(Check::Stopping))) {
-            return false;
+        // Each member that responds must report that it is stopping.
+        let findings_by_member = self.service.overview().findings(view).await;
+        for member in &others {
+            let Some(findings) = findings_by_member.get(&member.id) else { continue };
+            let is_stopping = findings.problems.iter().any(|problem| problem.check() == Some(Check::Stopping));
+            if !is_stopping {
+                return false;
+            }
         }
 
-        // A node that does not answer may be pending, crashing or out of reach. Only Kubernetes knows whether it will return.
+        // A node that does not respond may be pending, crashing or out of reach. Only Kubernetes knows whether it will
+        // return.
         for ordinal in others.iter().filter_map(|member| self.pod.ordinal_of(&member.name)) {
             if self.pod.is_staying(ordinal).await.unwrap_or(false) {
                 return false;

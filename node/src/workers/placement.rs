@@ -1,4 +1,9 @@
-//! Which worker serves a connection, and how it gets there. Clients keep their connections, so one place for life would not do.
+//! Assigns each connection to a worker thread, and moves it when the number of workers in use changes.
+//!
+//! Connections are numbered as they arrive, and a connection belongs on worker `number % in_use`. Each worker measures
+//! its own load and reports it to [`Spread`], which decides `in_use`. Clients keep their connections open for a long
+//! time, so placing only new connections would not be enough. Instead, each time a connection is polled, it checks
+//! whether it is still on the right worker, and moves if it is not.
 
 use std::cell::Cell;
 use std::pin::Pin;
@@ -12,64 +17,78 @@ use rondo_host::workers;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Handle;
 
-use super::spread::{Meter, Reading, Spread};
+use super::spread::{ClockSample, Meter, Spread};
 
-/// How often a worker without connections measures. Otherwise the work of its timers would add up to a slow step.
+/// How often a worker measures its load even if it has no connections. Without these measurements, the CPU time of its
+/// timers would add up, and the next measurement would mistake the sum for one slow step.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 thread_local! {
+    /// Measures the load of the worker that runs on this thread.
     static METER: Cell<Meter> = Cell::default();
 }
 
 /// The runtimes of the workers, and how many of them are in use.
 pub(super) struct Placement {
     runtimes: Vec<Handle>,
+    /// The times that are passed to [`Spread`] and [`Meter`] count from this instant.
     origin: Instant,
-    /// `None` if the number in use does not change.
+    /// `None` if the number in use never changes, as with a single worker.
     spread: Option<Mutex<Spread>>,
-    /// The last result of `spread`, which each step of each connection needs.
+    /// A copy of the last decision of `spread`, which every poll of a connection can read without the lock.
     in_use: AtomicUsize,
 }
 
 impl Placement {
     pub(super) fn new(runtimes: Vec<Handle>) -> Arc<Self> {
-        let spread = (runtimes.len() > 1).then(|| Mutex::new(Spread::new(runtimes.len())));
+        let spread = if runtimes.len() > 1 { Some(Mutex::new(Spread::new(runtimes.len()))) } else { None };
         Arc::new(Self { runtimes, origin: Instant::now(), spread, in_use: 1.into() })
     }
 
-    /// Serves the connection with this number until it ends, on whichever worker is its place. Can be called from any thread.
+    /// Runs the connection with this number until it ends, on whichever worker it belongs on at the time. Can be called
+    /// from any thread.
     pub(super) fn serve(self: &Arc<Self>, number: usize, connection: impl Future<Output = ()> + Send + 'static) {
-        self.send(number, Box::pin(connection));
+        self.send_to_worker(number, Box::pin(connection));
     }
 
-    /// Lets this worker measure its load, for as long as it lives.
+    /// Measures the calling worker's load periodically. Never returns.
     pub(super) async fn keep_measuring(self: Arc<Self>) {
-        METER.set(Meter::new(Reading { now: self.origin.elapsed(), worked: thread_cpu_time() }));
+        let first_sample = ClockSample { now: self.origin.elapsed(), worked: thread_cpu_time() };
+        METER.set(Meter::new(first_sample));
+
         loop {
             tokio::time::sleep(IDLE_INTERVAL).await;
             self.measure();
         }
     }
 
-    fn send(self: &Arc<Self>, number: usize, connection: Connection) {
-        // A worker ends only with the process. A connection that is sent during the shutdown is closed.
-        self.runtimes[self.place(number)].spawn(Stay { placement: self.clone(), number, connection: Some(connection) });
+    fn send_to_worker(self: &Arc<Self>, number: usize, connection: Connection) {
+        let runtime = &self.runtimes[self.worker_for(number)];
+
+        // A worker ends only with the process. A connection that is sent to it during the shutdown is closed.
+        runtime.spawn(ConnectionTask { placement: self.clone(), number, connection: Some(connection) });
     }
 
-    fn place(&self, number: usize) -> usize {
+    /// Returns the index of the worker that the connection with this number belongs on.
+    fn worker_for(&self, number: usize) -> usize {
         number % self.in_use.load(Ordering::Relaxed)
     }
 
+    /// Samples the calling worker's clocks if a sample is due, and updates the number of workers in use.
     fn measure(&self) {
         let Some(spread) = &self.spread else { return };
-        let (mut meter, now) = (METER.get(), self.origin.elapsed());
+        let mut meter = METER.get();
+        let now = self.origin.elapsed();
         if !meter.is_due(now) {
             return;
         }
-        if let Some(report) = meter.on_reading(Reading { now, worked: thread_cpu_time() }, workers::take_strain) {
+
+        let sample = ClockSample { now, worked: thread_cpu_time() };
+        if let Some(report) = meter.on_sample(sample, workers::take_strain) {
             let mut spread = spread.lock();
             let in_use = spread.on_report(report, now);
-            if self.in_use.swap(in_use, Ordering::Relaxed) != in_use {
+            let in_use_before = self.in_use.swap(in_use, Ordering::Relaxed);
+            if in_use != in_use_before {
                 tracing::debug!(in_use, ?report, "the number of workers in use changes");
             }
         }
@@ -81,26 +100,34 @@ fn thread_cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
+/// The future that serves one connection until it closes.
 type Connection = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// The time of a connection on one worker. An idle connection moves only when it is woken.
-struct Stay {
+/// The task that runs a connection on one worker. It ends when the connection closes or moves to another worker. An
+/// idle connection is not polled, so it moves only when something wakes it.
+struct ConnectionTask {
     placement: Arc<Placement>,
     number: usize,
-    /// `None` once it has moved on.
+    /// `None` once the connection has moved to another worker.
     connection: Option<Connection>,
 }
 
-impl Future for Stay {
+impl Future for ConnectionTask {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let Self { placement, number, connection } = self.get_mut();
         placement.measure();
-        if let Some(leaving) = connection.take_if(|_| placement.place(*number) != workers::current()) {
-            placement.send(*number, leaving);
+
+        let must_move = placement.worker_for(*number) != workers::current();
+        if must_move && let Some(moving) = connection.take() {
+            placement.send_to_worker(*number, moving);
         }
-        connection.as_mut().map_or(Poll::Ready(()), |connection| connection.as_mut().poll(context))
+
+        match connection {
+            Some(connection) => connection.as_mut().poll(context),
+            None => Poll::Ready(()),
+        }
     }
 }
 

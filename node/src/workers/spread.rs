@@ -1,109 +1,141 @@
-//! How many of the workers serve connections.
+//! Decides how many of the worker threads serve connections.
 //!
-//! Each worker has its own queues to the peers. The same load on more workers thus makes smaller batches and more wake-ups, which
-//! can double the CPU time of a request. So a node uses as few workers as keep up with ease. If in doubt, it uses more.
+//! Each worker has its own queues to the peers. The same load on more workers therefore makes smaller batches and more
+//! wake-ups, which can double the CPU time of a request. So a node uses the fewest workers that keep up easily. If in
+//! doubt, it uses more.
+//!
+//! Each worker has a [`Meter`], which turns samples of its clocks into reports. The reports of all workers go to one
+//! [`Spread`], which doubles or halves the number in use. Neither reads a clock: `placement.rs` passes the times in.
+//!
+//! A *step* is the work that a worker does between two samples. Samples are taken when connections are polled, so a
+//! long step means that the worker's other connections have had to wait.
 
 use std::time::Duration;
 
 /// A worker reports its load this often.
 const WINDOW: Duration = Duration::from_millis(100);
-/// Above this load of one worker, the number of workers doubles. The mean would hide that a few connections make all the load.
+/// If any one worker's load is above this, the number of workers doubles. The mean load is not used, because it would
+/// hide that a few connections cause all the load.
 const BUSY: f64 = 0.7;
-/// Below this load of each worker, their number is halved. Two such loads together are not [`BUSY`].
+/// If every worker's load is below this, the number of workers is halved. Two such loads together are not [`BUSY`].
 const QUIET: f64 = 0.3;
-/// For how long all workers must be quiet.
+/// How long all workers must be quiet before their number is halved.
 const QUIET_FOR: Duration = Duration::from_millis(500);
 /// A step that takes this much CPU time holds up the other connections of its worker noticeably.
 const SLOW_STEP: Duration = Duration::from_millis(10);
-/// After a slow step, all workers serve for this many times as long. So slow steps hold up everyone for a hundredth of the time at most.
+/// After a slow step, all workers stay in use for this many times as long as the step took, up to [`SPREAD_MAX`]. Slow
+/// steps then hold up all connections at once for at most a hundredth of the time.
 const SPREAD_FACTOR: u32 = 100;
 const SPREAD_MAX: Duration = Duration::from_secs(60);
 
 /// What a worker has measured.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Report {
-    /// The share of its capacity that it has used in a window.
+pub(super) enum LoadReport {
+    /// The share of its capacity that the worker has used in the last [`WINDOW`], where 1 is all of it.
     Load(f64),
-    /// It has worked for this long without turning to a connection.
+    /// The worker has used this much CPU time without turning to another connection.
     SlowStep(Duration),
 }
 
-/// The number of workers in use. Times count from the start of the workers.
+/// The number of workers in use, and when it may change next. Times count from the start of the workers.
 #[derive(Debug)]
 pub(super) struct Spread {
+    /// The number of workers that exist.
     workers: usize,
     in_use: usize,
-    /// The number does not double before this time, because a report may be about the time before the last doubling.
-    grows_from: Duration,
-    shrinks_from: Duration,
+    /// The number does not double before this time, because a report may cover the time before the last doubling.
+    may_grow_at: Duration,
+    /// The number is not halved before this time. Every report that is not quiet postpones it.
+    may_shrink_at: Duration,
 }
 
 impl Spread {
     pub(super) fn new(workers: usize) -> Self {
-        Self { workers, in_use: 1, grows_from: Duration::ZERO, shrinks_from: Duration::ZERO }
+        Self { workers, in_use: 1, may_grow_at: Duration::ZERO, may_shrink_at: Duration::ZERO }
     }
 
-    /// Takes the report of any worker, and returns how many are in use from now on.
-    pub(super) fn on_report(&mut self, report: Report, now: Duration) -> usize {
+    /// Takes a report from any worker, and returns how many workers are in use from now on.
+    pub(super) fn on_report(&mut self, report: LoadReport, now: Duration) -> usize {
         match report {
-            Report::SlowStep(took) => self.keep(self.workers, now + (took * SPREAD_FACTOR).min(SPREAD_MAX)),
-            Report::Load(load) if load > BUSY && now >= self.grows_from => {
-                self.grows_from = now + WINDOW;
-                self.keep(self.workers.min(self.in_use * 2), now + QUIET_FOR);
+            LoadReport::SlowStep(took) => {
+                let spread_for = (took * SPREAD_FACTOR).min(SPREAD_MAX);
+                self.in_use = self.workers;
+                self.postpone_shrinking(now + spread_for);
             }
-            Report::Load(load) if load >= QUIET => self.keep(self.in_use, now + QUIET_FOR),
-            Report::Load(_) if now >= self.shrinks_from => self.keep(self.in_use.div_ceil(2), now + QUIET_FOR),
-            Report::Load(_) => {}
+            LoadReport::Load(load) => self.on_load(load, now),
         }
         self.in_use
     }
 
-    fn keep(&mut self, in_use: usize, until: Duration) {
-        (self.in_use, self.shrinks_from) = (in_use, self.shrinks_from.max(until));
+    fn on_load(&mut self, load: f64, now: Duration) {
+        if load > BUSY && now >= self.may_grow_at {
+            self.in_use = self.workers.min(self.in_use * 2);
+            self.may_grow_at = now + WINDOW;
+            self.postpone_shrinking(now + QUIET_FOR);
+        } else if load >= QUIET {
+            self.postpone_shrinking(now + QUIET_FOR);
+        } else if now >= self.may_shrink_at {
+            self.in_use = self.in_use.div_ceil(2);
+            self.postpone_shrinking(now + QUIET_FOR);
+        }
+    }
+
+    fn postpone_shrinking(&mut self, until: Duration) {
+        self.may_shrink_at = self.may_shrink_at.max(until);
     }
 }
 
 /// The clocks of a worker at one moment.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Reading {
+pub(super) struct ClockSample {
+    /// The time since the workers started.
     pub(super) now: Duration,
-    /// The CPU time of its thread. A worker that waits for a core is not busy, because further workers would wait too.
+    /// The CPU time of the worker's thread so far. Time spent waiting for a core does not count as load, because
+    /// further workers would wait for a core too.
     pub(super) worked: Duration,
 }
 
-/// Turns the readings of one worker into reports.
+/// Turns the clock samples of one worker into reports.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Meter {
-    latest: Reading,
-    window_began: Reading,
+    latest: ClockSample,
+    window_began: ClockSample,
 }
 
 impl Meter {
-    /// A reading takes a system call, so there is at most one in this time.
+    /// The shortest time between two samples, each of which costs a system call.
     const INTERVAL: Duration = Duration::from_millis(1);
 
-    pub(super) fn new(first: Reading) -> Self {
+    pub(super) fn new(first: ClockSample) -> Self {
         Self { latest: first, window_began: first }
     }
 
+    /// Whether it is time for another sample.
     pub(super) fn is_due(&self, now: Duration) -> bool {
         now >= self.latest.now + Self::INTERVAL
     }
 
-    /// `take_strain` returns the load of all else that a worker can run out of, since its last call.
-    pub(super) fn on_reading(&mut self, reading: Reading, take_strain: impl FnOnce() -> f64) -> Option<Report> {
-        let step = reading.worked.saturating_sub(self.latest.worked);
-        self.latest = reading;
+    /// Records a sample. Returns a report if the last step was slow, or if a window has ended.
+    ///
+    /// A worker can run out of more than CPU time, such as room in its batches to peers. `take_strain` returns the
+    /// greatest share of any such resource that the worker has used since the last call.
+    pub(super) fn on_sample(&mut self, sample: ClockSample, take_strain: impl FnOnce() -> f64) -> Option<LoadReport> {
+        let step = sample.worked.saturating_sub(self.latest.worked);
+        self.latest = sample;
         if step >= SLOW_STEP {
-            return Some(Report::SlowStep(step));
+            return Some(LoadReport::SlowStep(step));
         }
-        let window = reading.now.saturating_sub(self.window_began.now);
+
+        let window = sample.now.saturating_sub(self.window_began.now);
         if window < WINDOW {
             return None;
         }
-        let worked = reading.worked.saturating_sub(self.window_began.worked);
-        self.window_began = reading;
-        Some(Report::Load(worked.div_duration_f64(window).max(take_strain())))
+
+        let worked = sample.worked.saturating_sub(self.window_began.worked);
+        self.window_began = sample;
+
+        let cpu_load = worked.div_duration_f64(window);
+        Some(LoadReport::Load(cpu_load.max(take_strain())))
     }
 }
 
@@ -129,8 +161,8 @@ mod tests {
 
         fn work(&mut self, worker: usize, time: Duration) {
             let meter = &mut self.meters[worker];
-            let reading = Reading { now: self.now, worked: meter.latest.worked + time };
-            if let Some(report) = meter.on_reading(reading, || self.strain) {
+            let sample = ClockSample { now: self.now, worked: meter.latest.worked + time };
+            if let Some(report) = meter.on_sample(sample, || self.strain) {
                 self.spread.on_report(report, self.now);
             }
         }
