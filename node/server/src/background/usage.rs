@@ -1,8 +1,14 @@
-//! What the buckets hold. Nothing is counted until a client asks: each node then counts the partitions that it leads,
-//! and the node that was asked adds up. So a write costs nothing more.
+//! Counts the keys and bytes in each bucket.
 //!
-//! A node with grouped buckets also surveys them from time to time, to find the groups that are far too large. Only the
-//! buckets with [`quotas`] are measured all the time.
+//! Nothing is counted until a client asks, so a write costs nothing extra. The node that was asked then requests a
+//! *count* from every member, and adds the counts up ([`UsageCounter::of_cluster`]). Each member counts the partitions
+//! that it *leads*, which are those whose first live replica it is. So every partition is counted once.
+//!
+//! - `count` reads the rows for one count, and estimates the rest if there are too many.
+//! - `survey` makes better estimates for grouped buckets. A node with such buckets also runs a *survey* from time to
+//!   time, to find groups that are far too large.
+//! - `largest` names the largest buckets while a disk is almost full.
+//! - [`quotas`] measures the buckets with a quota. They are the only ones that are measured all the time.
 
 mod count;
 mod largest;
@@ -32,6 +38,7 @@ use crate::time::Clock;
 
 pub use count::BucketUsage;
 use count::{BUCKETS_MAX, Count, CountLimits};
+use largest::LargestBuckets;
 pub use quotas::{QuotaUse, Quotas};
 pub(crate) use survey::GroupUsage;
 use survey::{Survey, Surveyor};
@@ -40,7 +47,7 @@ use survey::{Survey, Surveyor};
 const REUSE_FACTOR: u32 = 10;
 /// Shortest time for which a count is reused.
 const REUSE_MIN: Duration = Duration::from_secs(1);
-/// Time limit for the answer of a node. A count that takes longer goes on, for the next request.
+/// Time limit for a node's count. A count that takes longer continues, and serves the next request.
 const ANSWER_MAX: Duration = Duration::from_secs(4);
 /// How much a survey of the groups may read.
 const SURVEY_LIMITS: CountLimits = CountLimits { rows: 400_000, bytes: 256 << 20, time: Duration::from_secs(1) };
@@ -69,7 +76,7 @@ impl ControlMessage for UsageMessage {
     }
 }
 
-/// What the partitions hold that one node leads.
+/// One node's count: what the buckets hold in the partitions that it leads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeUsage {
     /// The number of these partitions.
@@ -81,16 +88,23 @@ pub(crate) struct NodeUsage {
 }
 
 impl NodeUsage {
-    /// The stored bytes follow the rest, where release 0.4.0 ignores them.
+    /// Encodes the struct, and then a list with each bucket's `stored`. Release 0.4.0 does not know that field, and
+    /// ignores the list.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        encode(&(self, Vec::from_iter(self.buckets.values().map(|usage| usage.stored))))
+        let stored = Vec::from_iter(self.buckets.values().map(|usage| usage.stored));
+        encode(&(self, stored))
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (mut all, rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
+        let (mut count, rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
+
+        // An earlier release sends no list, and `stored` then stays 0.
         let stored: Vec<u64> = postcard::from_bytes(rest).unwrap_or_default();
-        all.buckets.values_mut().zip(stored).for_each(|(usage, stored)| usage.stored = stored);
-        Some(all)
+        for (usage, stored) in count.buckets.values_mut().zip(stored) {
+            usage.stored = stored;
+        }
+
+        Some(count)
     }
 }
 
@@ -114,15 +128,16 @@ pub struct UsageCounter {
     peers: Arc<PeerControl>,
     clock: Clock,
     /// Locked during a count, so that there is one at a time.
-    last: Arc<Mutex<LastCount>>,
+    last_count: Arc<Mutex<LastCount>>,
     last_survey: parking_lot::Mutex<LastSurvey>,
-    largest: parking_lot::Mutex<largest::Largest>,
+    largest: parking_lot::Mutex<LargestBuckets>,
     quotas: Quotas,
 }
 
 #[derive(Debug, Default)]
 struct LastSurvey {
     large_groups: Vec<GroupUsage>,
+    /// When the next survey is due. It is `Now::MAX` while a background survey runs.
     next_at: Now,
 }
 
@@ -132,9 +147,10 @@ struct LastCount {
     /// `None` if it failed.
     usage: Option<NodeUsage>,
     began: Now,
+    /// Until this time, requests get `usage` instead of a new count.
     reused_until: Now,
     /// The partition with which the next count begins.
-    next: PartitionId,
+    next_partition: PartitionId,
 }
 
 impl UsageCounter {
@@ -146,11 +162,25 @@ impl UsageCounter {
         peers: Arc<PeerControl>,
         clock: Clock,
     ) -> Arc<Self> {
-        let (began, reused_until) = (Duration::ZERO, Duration::ZERO);
-        let last = LastCount { usage: None, began, reused_until, next: PartitionId(0) };
-        let (last, last_survey) = (Arc::new(Mutex::new(last)), Default::default());
-        let (largest, quotas) = (Default::default(), Quotas::new(store.clone(), properties.clone()));
-        Arc::new(Self { store, properties, membership, peers, clock, last, last_survey, largest, quotas })
+        let no_count = LastCount {
+            usage: None,
+            began: Duration::ZERO,
+            reused_until: Duration::ZERO,
+            next_partition: PartitionId(0),
+        };
+        let quotas = Quotas::new(store.clone(), properties.clone());
+
+        Arc::new(Self {
+            store,
+            properties,
+            membership,
+            peers,
+            clock,
+            last_count: Arc::new(Mutex::new(no_count)),
+            last_survey: Default::default(),
+            largest: Default::default(),
+            quotas,
+        })
     }
 
     /// The sizes of the buckets with a quota.
@@ -158,135 +188,191 @@ impl UsageCounter {
         &self.quotas
     }
 
-    /// Keeps these sizes up to date, for as long as the process lives.
+    /// Keeps the sizes of the buckets with a quota up to date, for as long as the process lives.
     pub(crate) async fn run_quotas(self: Arc<Self>, pace: Arc<Pace>, worker: Worker) {
-        let Self { quotas, membership, peers, clock, .. } = &*self;
-        tokio::join!(biased; quotas.count(&pace, &worker), quotas.collect(membership, peers, *clock));
+        let counting = self.quotas.count_existing_rows(&pace, &worker);
+        let collecting = self.quotas.collect_sizes(&self.membership, &self.peers, self.clock);
+        tokio::join!(biased; counting, collecting);
     }
 
-    /// The groups in this node's partitions that were far larger than their share in the last survey.
+    /// The groups in this node's partitions that the last survey found to be far larger than an average partition.
     pub(crate) fn large_groups(&self) -> Vec<GroupUsage> {
         self.last_survey.lock().large_groups.clone()
     }
 
-    /// Begins a survey in the background if one is due. Its limit is one of real time, so a simulation has none.
+    /// Begins a survey in the background if one is due.
     pub(crate) fn survey_if_due(self: &Arc<Self>) {
-        let (mut last, counter) = (self.last_survey.lock(), self.clone());
-        if self.clock.now() >= last.next_at && !rondo_simulation::is_running() {
-            last.next_at = Now::MAX;
-            drop(spawn_blocking(move || drop(counter.survey())));
+        let mut last_survey = self.last_survey.lock();
+        if self.clock.now() < last_survey.next_at {
+            return;
         }
+
+        // A survey has a limit in real time, so it would make a simulated run differ from one execution to the next.
+        if rondo_simulation::is_running() {
+            return;
+        }
+
+        last_survey.next_at = Now::MAX;
+        let counter = self.clone();
+        spawn_blocking(move || {
+            counter.survey();
+        });
     }
 
-    /// `None` if this disk has no grouped bucket, or nothing could be read. Waits for the disk.
+    /// Runs a survey, records its large groups, and schedules the next one. Returns `None` if this disk has no grouped
+    /// bucket, or if nothing could be read. Waits for the disk.
     fn survey(&self) -> Option<Survey> {
         let began = self.clock.now();
+
         let names = self.store.buckets().names(None, BUCKETS_MAX).unwrap_or_default();
         let has_groups = names.iter().any(|name| KeyGroup::applies_to(name));
-        let surveyor =
-            Surveyor { store: &self.store, properties: &self.properties, now_us: self.store.clock().now_us() };
-        let survey = self.led().filter(|_| has_groups).and_then(|partitions| surveyor.run(&partitions, SURVEY_LIMITS));
-        let (now, large_groups) = (self.clock.now(), survey.iter().flat_map(Survey::large_groups).collect());
-        let next_at = now + ((now - began) * SURVEY_PAUSE_FACTOR).max(SURVEY_PAUSE_MIN);
-        *self.last_survey.lock() = LastSurvey { large_groups, next_at };
+
+        let now_us = self.store.clock().now_us();
+        let surveyor = Surveyor { store: &self.store, properties: &self.properties, now_us };
+        let survey = match self.led_partitions() {
+            Some(partitions) if has_groups => surveyor.run(&partitions, SURVEY_LIMITS),
+            _ => None,
+        };
+
+        let now = self.clock.now();
+        let pause = ((now - began) * SURVEY_PAUSE_FACTOR).max(SURVEY_PAUSE_MIN);
+        let large_groups = survey.as_ref().map(Survey::large_groups).unwrap_or_default();
+        *self.last_survey.lock() = LastSurvey { large_groups, next_at: now + pause };
+
         survey
     }
 
-    fn led(&self) -> Option<PartitionSet> {
+    /// The partitions that this node counts. `None` until it serves requests.
+    fn led_partitions(&self) -> Option<PartitionSet> {
         let view = self.membership.now().view.clone()?;
         Some(led(&view, &self.store.recovery().untrusted()))
     }
 
     /// Returns what this node's partitions hold. `None` if the count fails or takes too long.
     pub(crate) async fn usage(self: &Arc<Self>) -> Option<NodeUsage> {
-        timeout(ANSWER_MAX, self.newest()).await.ok()?
+        timeout(ANSWER_MAX, self.recent_count()).await.ok()?
     }
 
-    async fn newest(self: &Arc<Self>) -> Option<NodeUsage> {
-        let mut last = self.last.clone().lock_owned().await;
+    /// Returns the last count if it can still be reused, and makes a new one otherwise.
+    async fn recent_count(self: &Arc<Self>) -> Option<NodeUsage> {
+        let mut last = self.last_count.clone().lock_owned().await;
+
         if self.clock.now() >= last.reused_until {
+            // The guard moves to the thread, so the lock is held until the count ends, even if the request ends first.
             let counter = self.clone();
             let counting = spawn_blocking(move || {
-                counter.count(&mut last);
-                // The thread holds the lock until here, even if the request has ended.
+                counter.recount(&mut last);
                 last
             });
             last = counting.await.ok()?;
         }
+
         let age = self.clock.now().saturating_sub(last.began);
         last.usage.clone().map(|usage| NodeUsage { age, ..usage })
     }
 
-    fn count(&self, last: &mut LastCount) {
+    /// Replaces the last count with a new one. Waits for the disk.
+    fn recount(&self, last: &mut LastCount) {
         last.began = self.clock.now();
-        last.usage = self.count_from(&mut last.next);
+        last.usage = self.count_from(&mut last.next_partition);
+
         let now = self.clock.now();
-        last.reused_until = now + ((now - last.began) * REUSE_FACTOR).max(REUSE_MIN);
+        let duration = now - last.began;
+        last.reused_until = now + (duration * REUSE_FACTOR).max(REUSE_MIN);
     }
 
-    fn count_from(&self, next: &mut PartitionId) -> Option<NodeUsage> {
-        let (partitions, estimates) = (self.led()?, self.survey().unwrap_or_default().buckets);
+    /// Counts this node's partitions, beginning with `next_partition`, which it advances for the following count.
+    fn count_from(&self, next_partition: &mut PartitionId) -> Option<NodeUsage> {
+        let partitions = self.led_partitions()?;
+        let grouped_estimates = self.survey().unwrap_or_default().buckets;
+
         let count = Count::new(&self.store, &self.properties, self.store.clock().now_us(), &partitions);
-        let buckets = count.with_estimates(estimates).run(next, CountLimits::default())?;
+        let buckets = count.with_estimates(grouped_estimates).run(next_partition, CountLimits::default())?;
+
         Some(NodeUsage { partitions: partitions.len() as u16, age: Duration::ZERO, buckets })
     }
 
-    /// Counts what the buckets hold, on all nodes that answer within 5 s and are not frozen. `None` until this node serves requests.
+    /// Counts what the buckets hold, on all nodes that respond within 5 s and are not frozen. Returns `None` until this
+    /// node serves requests.
     pub async fn of_cluster(self: &Arc<Self>) -> Option<ClusterUsage> {
         let view = self.membership.now().view.clone()?;
-        let is_asked = |node: &NodeId| *node != view.this() && view.liveness(*node) != Liveness::Down;
-        let others = view.topology().members().iter().map(|member| member.id).filter(is_asked);
-        let asked =
+        let is_down = |node: &NodeId| view.liveness(*node) == Liveness::Down;
+
+        let members = view.topology().members().iter().map(|member| member.id);
+        let others = members.filter(|node| *node != view.this() && !is_down(node));
+        let requests =
             self.peers.ask_each(others, |peers, node| async move { peers.send::<UsageMessage>(node, &()).await });
-        let own = self.usage().await;
-        let counts = asked.join_all().await.into_iter().chain([own]).flatten().collect();
-        let set = self.properties.all().into_iter().map(|(name, _)| name);
-        let usage = ClusterUsage::sum(counts, view.partitions(), set);
-        // A node that counts a partition in place of its first replicas does not have the buckets with a small N.
-        let is_down = |replica: &NodeId| view.liveness(*replica) == Liveness::Down;
+
+        let own_count = self.usage().await;
+        let mut counts: Vec<NodeUsage> = requests.join_all().await.into_iter().flatten().collect();
+        counts.extend(own_count);
+
+        let buckets_with_properties = self.properties.all().into_iter().map(|(name, _)| name);
+        let mut usage = ClusterUsage::sum(counts, view.partitions(), buckets_with_properties);
+
+        // If a partition's first replicas are down, a later one counts it. That node does not have the keys of buckets
+        // whose N is so small that all their replicas are down.
         let n_min = self.properties.n_min();
-        let lacks_replicas =
-            view.partitions().all().any(|it| view.placement_of(it, n_min).read_set().iter().all(is_down));
-        Some(ClusterUsage { is_incomplete: usage.is_incomplete || lacks_replicas, ..usage })
+        let has_no_live_replica = |partition| view.placement_of(partition, n_min).read_set().iter().all(is_down);
+        if view.partitions().all().any(has_no_live_replica) {
+            usage.is_incomplete = true;
+        }
+
+        Some(usage)
     }
 }
 
-/// The partitions that this node counts: it is their first replica that is not down, for buckets of every N. It leaves
-/// out those in which its disk may lack data, which are `untrusted` and sorted.
+/// The partitions that this node leads: it is their first replica that is not down. That is the same node for buckets
+/// of every N. The `untrusted` partitions, in which its disk may lack data, are left out. They must be sorted.
 fn led(view: &View, untrusted: &[PartitionId]) -> PartitionSet {
     let mut led = PartitionSet::empty(view.partitions());
-    for partition in (0..view.partitions().get()).map(PartitionId) {
+
+    for partition in view.partitions().all() {
         let replicas = view.placement_of(partition, view.topology().n()).read_set();
         let leader = replicas.iter().find(|replica| view.liveness(**replica) != Liveness::Down);
-        if leader == Some(&view.this()) && untrusted.binary_search(&partition).is_err() {
+        let is_trusted = untrusted.binary_search(&partition).is_err();
+
+        if leader == Some(&view.this()) && is_trusted {
             led.insert(partition);
         }
     }
+
     led
 }
 
 impl ClusterUsage {
-    /// Adds up the counts of the nodes, and adds the buckets whose properties were `set`.
+    /// Adds up the counts of the nodes. The `buckets_with_properties` are listed even if they are empty.
     ///
-    /// The counts need not be of all partitions: a node may not have answered, or not have noticed yet that another one
-    /// is down. They may also contain a partition twice. So they are scaled to the number of partitions that there are.
-    fn sum(counts: Vec<NodeUsage>, partitions: PartitionCount, set: impl Iterator<Item = String>) -> Self {
-        let counted: usize = counts.iter().map(|count| usize::from(count.partitions)).sum();
-        let partitions = usize::from(partitions.get());
+    /// The counts need not cover all partitions: a node may not have responded, or not have noticed yet that another
+    /// one is down. They may also contain a partition twice. So they are scaled to the cluster's number of partitions.
+    fn sum(
+        counts: Vec<NodeUsage>,
+        partitions: PartitionCount,
+        buckets_with_properties: impl Iterator<Item = String>,
+    ) -> Self {
+        let counted_partitions: usize = counts.iter().map(|count| usize::from(count.partitions)).sum();
+        let all_partitions = usize::from(partitions.get());
         let age = counts.iter().map(|count| count.age).max().unwrap_or_default();
-        let mut buckets: BTreeMap<String, BucketUsage> = set.map(|name| (name, BucketUsage::default())).collect();
+
+        let mut buckets = BTreeMap::from_iter(buckets_with_properties.map(|name| (name, BucketUsage::default())));
         for (name, usage) in counts.into_iter().flat_map(|count| count.buckets) {
             buckets.entry(name).or_default().add(&usage);
         }
-        if counted > 0 && counted != partitions {
-            let factor = partitions as f64 / counted as f64;
-            buckets.values_mut().for_each(|usage| *usage = usage.scaled(factor));
+
+        if counted_partitions > 0 && counted_partitions != all_partitions {
+            let factor = all_partitions as f64 / counted_partitions as f64;
+            for usage in buckets.values_mut() {
+                *usage = usage.scaled(factor);
+            }
         }
-        // Each node leaves out further names. So those after the first ones may be missing or have too low counts.
-        let is_incomplete = counted < partitions || buckets.len() >= BUCKETS_MAX;
+
+        // Each node reports only its first `BUCKETS_MAX` buckets by name. So any later ones may be missing here, or
+        // have too low counts.
+        let is_incomplete = counted_partitions < all_partitions || buckets.len() >= BUCKETS_MAX;
         while buckets.len() > BUCKETS_MAX {
             buckets.pop_last();
         }
+
         Self { buckets, age, is_incomplete }
     }
 }

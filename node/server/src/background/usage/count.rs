@@ -1,15 +1,18 @@
-//! Counts what buckets hold in some partitions of this disk.
+//! Counts the keys and bytes of each bucket in some partitions of this disk. `usage.rs` runs such a [`Count`] on a
+//! blocking thread when a client asks for the sizes of the buckets.
 //!
-//! If that is more than one count may read, the rest is estimated: a hash spreads the keys evenly, so the partitions
-//! that were read stand for the others. The keys of small buckets are counted by their names, since a sample could miss
-//! them. Groups do not spread evenly, so the estimates of their buckets come from a [survey](super::survey).
+//! A count reads partition after partition until its [`Budget`] is spent. If rows remain, it estimates them:
+//!
+//! - A hash spreads the keys evenly, so the partitions that were read are a sample that stands for the others.
+//! - A sample could miss a small bucket, so its keys are looked up by name and counted exactly.
+//! - Groups do not spread evenly, so the estimates for grouped buckets come from a [survey](super::survey).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rondo_coordinator::Bucket;
-use rondo_ring::{PartitionId, PartitionSet, Token};
+use rondo_ring::{PartitionId, PartitionSet};
 use rondo_storage::Key;
 use rondo_storage::store::{RowPart, Store};
 use rondo_storage::versions::{Conflict, Object};
@@ -17,11 +20,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalogue::buckets::Buckets;
 
-/// Maximum number of buckets in a count. Further ones, by name, are left out.
+/// Maximum number of buckets in a count. The buckets that come later in the order of names are left out.
 pub(super) const BUCKETS_MAX: usize = 10_000;
-/// Maximum number of rows that are read at once.
+/// Maximum number of rows in a page, which is what is read at once.
 pub(super) const PAGE_ROWS_MAX: usize = 1_024;
-/// Size in bytes at which such a page ends.
+/// Size in bytes at which a page ends.
 pub(super) const PAGE_BYTES_MAX: usize = 4 << 20;
 /// A sample with this many keys of a bucket is a good estimate: it is seldom wrong by more than a tenth.
 const SAMPLED_KEYS_MIN: u64 = 400;
@@ -41,7 +44,8 @@ pub struct BucketUsage {
     pub tombstones: u64,
     /// Keys with more than one live version.
     pub siblings: u64,
-    /// The bytes that would count towards a quota: also keys, metadata and tombstones. Releases up to 0.4.0 do not count them.
+    /// The bytes that would count towards a quota, which include keys, metadata and tombstones. Releases up to 0.4.0 do
+    /// not report this number.
     #[serde(skip)]
     pub stored: u64,
 }
@@ -49,31 +53,38 @@ pub struct BucketUsage {
 impl BucketUsage {
     /// Adds a row of a bucket with these properties. `None` if it cannot be decoded.
     pub(super) fn add_row(&mut self, key: &Key, envelope: &Bytes, now_us: u64, bucket: &Bucket) -> Option<()> {
-        self.add_object(&Object::decode_verified(envelope).ok()?, now_us, bucket.conflict);
+        let object = Object::decode_verified(envelope).ok()?;
+        self.add_object(&object, now_us, bucket.conflict);
         self.stored += bucket.footprint().bytes(key, envelope.len());
         Some(())
     }
 
-    /// Adds a key with its versions.
+    /// Adds a key with its versions, as a reader sees them at `now_us`.
     pub(crate) fn add_object(&mut self, object: &Object, now_us: u64, conflict: Conflict) {
-        let rendered = object.is_document().then(|| {
-            let mut document = object.clone();
-            document.render();
-            document
-        });
-        let object = rendered.as_ref().unwrap_or(object);
-        let sizes = || object.shown(now_us, conflict).filter_map(|sibling| sibling.value.as_ref()).map(Bytes::len);
-        match sizes().count() {
+        // A document counts as the JSON that a reader would get.
+        let mut rendered;
+        let object = if object.is_document() {
+            rendered = object.clone();
+            rendered.render();
+            &rendered
+        } else {
+            object
+        };
+
+        let value_sizes =
+            || object.shown(now_us, conflict).filter_map(|sibling| sibling.value.as_ref()).map(Bytes::len);
+
+        match value_sizes().count() {
             0 => self.tombstones += 1,
             versions => {
                 self.keys += 1;
                 self.siblings += u64::from(versions > 1);
-                self.bytes += sizes().sum::<usize>() as u64;
+                self.bytes += value_sizes().sum::<usize>() as u64;
             }
         }
     }
 
-    /// Adds what another node has counted.
+    /// Adds the numbers of another count.
     pub(super) fn add(&mut self, other: &Self) {
         self.keys += other.keys;
         self.bytes += other.bytes;
@@ -95,7 +106,7 @@ impl BucketUsage {
     }
 }
 
-/// How much one count may read. It ends soon after the first of these limits.
+/// How much one count may read. It ends soon after it has reached any of these limits.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CountLimits {
     pub(super) rows: usize,
@@ -109,7 +120,7 @@ impl Default for CountLimits {
     }
 }
 
-/// What is left of the limits.
+/// What a running count has left of its [`CountLimits`].
 pub(super) struct Budget {
     rows: usize,
     bytes: usize,
@@ -139,6 +150,7 @@ pub(super) struct Count<'a> {
     /// Values that expire later than this time, in µs since 1970, are live.
     now_us: u64,
     partitions: &'a PartitionSet,
+    /// What has been counted so far.
     buckets: BTreeMap<String, BucketUsage>,
     /// Estimates that are better than those from a sample of partitions.
     estimates: BTreeMap<String, BucketUsage>,
@@ -149,118 +161,153 @@ impl<'a> Count<'a> {
         Self { store, properties, now_us, partitions, buckets: BTreeMap::new(), estimates: BTreeMap::new() }
     }
 
-    /// Takes these numbers for their buckets, unless all rows can be counted.
+    /// Provides estimates for some buckets. They are used only if the count cannot read all rows.
     pub(super) fn with_estimates(self, estimates: BTreeMap<String, BucketUsage>) -> Self {
         Self { estimates, ..self }
     }
 
-    /// Counts the partitions, beginning with `next`, and sets it for the next count. `None` if nothing could be read.
-    /// Waits for the disk.
+    /// Counts the partitions, beginning with `next`, and sets `next` to where the following count should begin. Returns
+    /// `None` if nothing could be read. Waits for the disk.
     ///
-    /// The result also has the buckets whose values are all in other partitions. So none of them is missing while the
-    /// node that leads those partitions does not answer.
+    /// The result also names the buckets whose values are all in other partitions of this disk. So no bucket is missing
+    /// from the cluster's total while the node that counts those partitions does not respond.
     pub(super) fn run(mut self, next: &mut PartitionId, limits: CountLimits) -> Option<BTreeMap<String, BucketUsage>> {
         let mut budget = Budget::new(limits);
         let (later, earlier): (Vec<_>, Vec<_>) = self.partitions.iter().partition(|partition| *partition >= *next);
         let mut remaining = later.into_iter().chain(earlier);
-        let mut counted = 0.0;
+
+        // This has a fraction if a partition was read only in part.
+        let mut counted_partitions = 0.0;
         while !budget.is_spent() {
             let Some(partition) = remaining.next() else { break };
-            counted += self.add_partition(partition, &mut budget);
+            counted_partitions += self.add_partition(partition, &mut budget);
         }
-        *next = remaining.next().unwrap_or(*next);
-        self.add_names();
-        let all = self.partitions.len() as f64;
-        if counted < all {
-            if counted == 0.0 {
+        if let Some(first_unread) = remaining.next() {
+            *next = first_unread;
+        }
+
+        self.add_unseen_buckets();
+
+        let all_partitions = self.partitions.len() as f64;
+        if counted_partitions < all_partitions {
+            if counted_partitions == 0.0 {
                 return None;
             }
-            self.estimate_rest(all / counted);
+            self.estimate_rest(all_partitions / counted_partitions);
         }
+
         Some(self.buckets)
     }
 
-    /// Returns which part of the partition was counted, 0 to 1. It is less than 1 if the budget is spent, or if rows
-    /// cannot be read.
+    /// Counts a partition, and returns the fraction of it that was read, from 0 to 1. That is less than 1 if the budget
+    /// runs out, or if rows cannot be read.
     fn add_partition(&mut self, partition: PartitionId, budget: &mut Budget) -> f64 {
         let (first, last) = self.partitions.of().tokens(partition);
-        let mut through: Option<Bytes> = None;
+        let mut last_row: Option<Bytes> = None;
+
         while !budget.is_spent() {
             let rows_max = budget.rows.min(PAGE_ROWS_MAX);
-            let page = self.store.scan_tokens((first, last), through.as_deref(), rows_max, PAGE_BYTES_MAX);
+            let page = self.store.scan_tokens((first, last), last_row.as_deref(), rows_max, PAGE_BYTES_MAX);
             let Ok(page) = page else { break };
             budget.spend(&page.rows);
-            page.rows.into_iter().for_each(|(row, envelope)| self.add_row(row, &envelope));
+
+            for (row, envelope) in page.rows {
+                self.add_row(row, &envelope);
+            }
+
             if page.complete {
                 return 1.0;
             }
-            through = page.last;
+            last_row = page.last;
         }
-        let token = through.and_then(|row| row.first_chunk().map(|token| Token(u64::from_be_bytes(*token))));
-        token.map_or(0.0, |token| (token.0 - first.0) as f64 / (last.0 - first.0) as f64)
+
+        // A row's key begins with its token, which shows how far into the partition the scan has got.
+        let Some(token_bytes) = last_row.as_ref().and_then(|row| row.first_chunk()) else { return 0.0 };
+        let token = u64::from_be_bytes(*token_bytes);
+        (token - first.0) as f64 / (last.0 - first.0) as f64
     }
 
+    /// Adds a row to its bucket's count. A row that cannot be decoded is skipped.
     fn add_row(&mut self, row: Bytes, envelope: &Bytes) {
         let Ok(key) = Key::from_row(row) else { return };
-        let (bucket, mut usage) = (key.bucket(), BucketUsage::default());
+        let bucket = key.bucket();
+
+        let mut usage = BucketUsage::default();
         let Some(()) = usage.add_row(&key, envelope, self.now_us, &self.properties.get(bucket)) else { return };
+
         if let Some(sum) = self.buckets.get_mut(bucket) {
-            return sum.add(&usage);
+            sum.add(&usage);
+        } else {
+            self.buckets.insert(bucket.to_owned(), usage);
+            self.drop_excess_buckets();
         }
-        self.buckets.insert(bucket.to_owned(), usage);
-        self.keep_first();
     }
 
-    /// Keeps the first [`BUCKETS_MAX`] names. A bucket that was removed can come back only to be removed again, so the
-    /// counts of those that stay are complete.
-    fn keep_first(&mut self) {
+    /// Keeps the first [`BUCKETS_MAX`] names. If a dropped bucket comes up again, it is dropped again at once, so the
+    /// counts of the buckets that stay are complete.
+    fn drop_excess_buckets(&mut self) {
         while self.buckets.len() > BUCKETS_MAX {
             self.buckets.pop_last();
         }
     }
 
-    /// Completes the count of a sample. All partitions together are larger by this factor.
+    /// Turns the count of a sample into an estimate for all partitions, which are larger by `factor`.
     fn estimate_rest(&mut self, factor: f64) {
-        let until = Instant::now() + SMALL_BUCKETS_TIME_MAX;
+        let deadline = Instant::now() + SMALL_BUCKETS_TIME_MAX;
         let mut buckets = std::mem::take(&mut self.buckets);
+
         for (bucket, usage) in &mut buckets {
-            let exact = if usage.keys < SAMPLED_KEYS_MIN { self.small_bucket(bucket, until) } else { None };
-            let estimate = self.estimates.get(bucket).copied().unwrap_or_else(|| usage.scaled(factor));
-            // Deleted keys have no names.
-            *usage = exact.map_or(estimate, |exact| {
+            let estimate = match self.estimates.get(bucket) {
+                Some(estimate) => *estimate,
+                None => usage.scaled(factor),
+            };
+
+            if usage.keys < SAMPLED_KEYS_MIN
+                && let Some(exact) = self.count_small_bucket(bucket, deadline)
+            {
+                // The lookup by name does not find deleted keys, so their number and size come from the estimate.
                 let stored = if estimate.tombstones > 0 { exact.stored.max(estimate.stored) } else { exact.stored };
-                BucketUsage { tombstones: estimate.tombstones, stored, ..exact }
-            });
+                *usage = BucketUsage { tombstones: estimate.tombstones, stored, ..exact };
+            } else {
+                *usage = estimate;
+            }
         }
+
         self.buckets = buckets;
     }
 
-    /// Adds the buckets without keys in what was read. If the names cannot be read, the buckets with counts have to do.
-    fn add_names(&mut self) {
+    /// Adds the buckets of this disk that had no key among the rows read. Adds none if their names cannot be read.
+    fn add_unseen_buckets(&mut self) {
         for bucket in self.store.buckets().names(None, BUCKETS_MAX).unwrap_or_default() {
             self.buckets.entry(bucket).or_default();
         }
-        self.keep_first();
+        self.drop_excess_buckets();
     }
 
-    /// Counts each key that has a value. `None` if there are too many, if one cannot be read, or if the time is over.
-    fn small_bucket(&self, bucket: &str, until: Instant) -> Option<BucketUsage> {
-        if Instant::now() >= until {
+    /// Counts each key of a bucket that has a value. Returns `None` if there are too many, if one cannot be read, or if
+    /// the deadline passes.
+    fn count_small_bucket(&self, bucket: &str, deadline: Instant) -> Option<BucketUsage> {
+        if Instant::now() >= deadline {
             return None;
         }
-        let keys = self.store.buckets().keys_of_small_bucket(bucket, SMALL_BUCKET_KEYS_MAX).ok()??;
-        let (mut usage, properties) = (BucketUsage::default(), self.properties.get(bucket));
-        let counted = keys.iter().filter(|key| self.partitions.covers(key.token()));
 
-        self.store.prefetch(counted.clone().map(|key| key.row()), RowPart::Whole);
-        for key in counted {
+        let Ok(Some(keys)) = self.store.buckets().keys_of_small_bucket(bucket, SMALL_BUCKET_KEYS_MAX) else {
+            return None;
+        };
+        let properties = self.properties.get(bucket);
+        let keys_to_count = keys.iter().filter(|key| self.partitions.covers(key.token()));
+        self.store.prefetch(keys_to_count.clone().map(|key| key.row()), RowPart::Whole);
+
+        let mut usage = BucketUsage::default();
+        for key in keys_to_count {
             if let Some(envelope) = self.store.row(key.row()).ok()? {
                 usage.add_row(key, &envelope, self.now_us, &properties)?;
             }
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 return None;
             }
         }
+
         Some(usage)
     }
 }

@@ -1,7 +1,11 @@
 //! Enforces the quotas of buckets (docs/decisions/0105-quotas.md).
 //!
-//! Each store keeps the sizes of these buckets up to date. Twice a second, every node asks one replica of each partition for the sizes
-//! that have changed, and adds them up. A write only compares that sum with the quota. Without quotas, nothing runs.
+//! Each store keeps the sizes of the buckets with a quota up to date, for its own partitions. Twice a second, every
+//! node runs a *round*: it asks one replica of each partition for the sizes that have changed, and adds them up in its
+//! [`Ledger`]. A write then only compares that sum with the quota, in [`Quotas::admit`]. A round begins early if writes
+//! are using up a bucket's remaining room quickly.
+//!
+//! If no bucket has a quota, nothing here runs.
 
 mod ledger;
 
@@ -30,11 +34,11 @@ use ledger::Ledger;
 /// The longest and the shortest pause between two rounds.
 const INTERVAL: Duration = Duration::from_millis(500);
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
-/// A round begins early once this node has admitted this part of the room that a bucket has left.
+/// A round begins early once this node has admitted writes for `1 / ROOM_PARTS` of a bucket's remaining room.
 const ROOM_PARTS: u64 = 8;
-/// The pause while a page of the count waits for writes.
+/// The pause while a page of the count waits for writes that are in progress.
 const WRITE_PAUSE: Duration = Duration::from_millis(2);
-/// The interval at which a node looks whether a count is due.
+/// The interval at which a node checks whether the store has rows to count.
 const COUNT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The control message that requests the sizes of the buckets with a quota. It exists from cluster version 10 on.
@@ -51,9 +55,11 @@ impl ControlMessage for SizesMessage {
 pub(crate) struct Question {
     /// The words of a [`PartitionSet`].
     partitions: Vec<u64>,
+    /// The `next` of the member's previous report, to get only the sizes that have changed since. 0 at first.
     since: u64,
 }
 
+/// A member's response to a [`Question`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Answer {
     report: SizeReport,
@@ -79,10 +85,12 @@ impl QuotaUse {
     }
 }
 
+/// The size of one bucket in the whole cluster.
 #[derive(Debug, Default)]
-struct Used {
+struct BucketSize {
+    /// The sum from the last round.
     bytes: u64,
-    /// What this node has admitted since the last round began.
+    /// The bytes of the writes that this node has admitted since the last round began.
     admitted: AtomicU64,
 }
 
@@ -90,63 +98,81 @@ struct Used {
 pub struct Quotas {
     store: Arc<Store>,
     buckets: Arc<Buckets>,
-    used: RwLock<BTreeMap<String, Used>>,
-    hurry: Notify,
+    sizes: RwLock<BTreeMap<String, BucketSize>>,
+    /// Makes the next round begin early.
+    early_round: Notify,
 }
 
 impl Quotas {
     pub(super) fn new(store: Arc<Store>, buckets: Arc<Buckets>) -> Self {
-        Self { store, buckets, used: RwLock::default(), hurry: Notify::new() }
+        Self { store, buckets, sizes: RwLock::default(), early_round: Notify::new() }
     }
 
     /// Admits a write of about this many bytes, or returns the size of a bucket that has reached its quota.
     pub fn admit(&self, bucket: &str, quota: NonZeroU64, bytes: u64) -> Result<(), u64> {
-        let all = self.used.read();
-        let Some(used) = all.get(bucket) else { return Ok(()) };
-        let room = quota.get().saturating_sub(used.bytes);
+        let sizes = self.sizes.read();
+        let Some(size) = sizes.get(bucket) else { return Ok(()) };
+
+        let room = quota.get().saturating_sub(size.bytes);
         if room == 0 {
-            return Err(used.bytes);
+            return Err(size.bytes);
         }
+
         // The write may replace a value of the same size, so only a round can tell whether the room is gone.
-        if used.admitted.fetch_add(bytes, Ordering::Relaxed) + bytes >= room / ROOM_PARTS {
-            self.hurry.notify_one();
+        let admitted = size.admitted.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        if admitted >= room / ROOM_PARTS {
+            self.early_round.notify_one();
         }
+
         Ok(())
     }
 
     /// The size of a bucket in bytes. `None` if it has no quota, and before the first round.
     pub fn used(&self, bucket: &str) -> Option<u64> {
-        self.buckets.get(bucket).quota.and(self.used.read().get(bucket).map(|used| used.bytes))
+        self.buckets.get(bucket).quota?;
+        self.sizes.read().get(bucket).map(|size| size.bytes)
     }
 
     /// All buckets with a quota, the fullest one first.
     pub fn fullest(&self) -> Vec<QuotaUse> {
-        let of = |(name, used): (&String, &Used)| {
-            Some(QuotaUse { bucket: name.clone(), used: used.bytes, quota: self.buckets.get(name).quota? })
-        };
-        let mut all = Vec::from_iter(self.used.read().iter().filter_map(of));
+        let mut all = Vec::new();
+        for (name, size) in self.sizes.read().iter() {
+            if let Some(quota) = self.buckets.get(name).quota {
+                all.push(QuotaUse { bucket: name.clone(), used: size.bytes, quota });
+            }
+        }
+
         all.sort_by(|one, other| other.ratio().total_cmp(&one.ratio()));
         all
     }
 
-    /// Answers the question of this node or of another one. Returns `None` if this node cannot tell.
+    /// Responds to a request from this node or another. Returns `None` if its set of partitions is invalid.
     pub(crate) fn answer(&self, view: &View, Question { partitions, since }: Question) -> Option<Answer> {
         let partitions = PartitionSet::from_words(view.partitions(), partitions)?;
-        let is_incomplete = self.store.recovery().untrusted().into_iter().any(|it| partitions.contains(it));
+
+        let untrusted = self.store.recovery().untrusted();
+        let is_incomplete = untrusted.into_iter().any(|partition| partitions.contains(partition));
+
         Some(Answer { report: self.store.sizes().report(&partitions, since), is_incomplete })
     }
 
-    /// Lets the store count the rows that it had before, for as long as the process lives.
-    pub(super) async fn count(&self, pace: &Pace, worker: &Worker) {
+    /// Lets the store count the rows that were there before it began to track their bucket's size, one page at a time.
+    /// Runs for as long as the process lives.
+    pub(super) async fn count_existing_rows(&self, pace: &Pace, worker: &Worker) {
         let mut changes = self.buckets.quota_changes();
+
         loop {
             self.wait_for_quotas(&mut changes).await;
+
             let store = self.store.clone();
             let step = worker.work(spawn_blocking(move || store.sizes().count())).await;
+
             match step.expect("invariant: the store does not panic") {
                 Ok(Rebuild::Advanced) => pace.before_page(Duration::ZERO).await,
                 Ok(Rebuild::Waiting) => sleep(WRITE_PAUSE).await,
-                Ok(Rebuild::Finished) => drop(timeout(COUNT_INTERVAL, changes.changed()).await),
+                Ok(Rebuild::Finished) => {
+                    let _ = timeout(COUNT_INTERVAL, changes.changed()).await;
+                }
                 Err(error) => {
                     tracing::warn!(%error, "bucket sizes will be counted again later");
                     worker.failed("the rows of a partition could not be counted");
@@ -156,50 +182,66 @@ impl Quotas {
         }
     }
 
-    /// Collects the sizes from the members, for as long as the process lives.
-    pub(super) async fn collect(&self, membership: &Membership, peers: &Arc<PeerControl>, clock: Clock) {
-        let (mut changes, mut ledger) = (self.buckets.quota_changes(), Ledger::default());
+    /// Collects the sizes from the members in one round after another, for as long as the process lives.
+    pub(super) async fn collect_sizes(&self, membership: &Membership, peers: &Arc<PeerControl>, clock: Clock) {
+        let mut changes = self.buckets.quota_changes();
+        let mut ledger = Ledger::default();
+
         loop {
-            if self.store.sizes().is_empty() {
-                (*self.used.write(), ledger) = Default::default();
+            let has_no_quotas = self.store.sizes().is_empty();
+            if has_no_quotas {
+                self.sizes.write().clear();
+                ledger = Ledger::default();
                 self.wait_for_quotas(&mut changes).await;
             }
+
             let view = membership.now().view.clone();
-            let is_done = match view {
+            let has_new_sizes = match view {
                 Some(view) => self.round(&view, &mut ledger, peers, clock).await,
                 None => false,
             };
+
+            // A round without a result is retried after the shortest pause.
             sleep(INTERVAL_MIN).await;
-            if is_done {
-                let _ = timeout(INTERVAL - INTERVAL_MIN, self.hurry.notified()).await;
+            if has_new_sizes {
+                let _ = timeout(INTERVAL - INTERVAL_MIN, self.early_round.notified()).await;
             }
         }
     }
 
+    /// Returns once some bucket has a quota.
     async fn wait_for_quotas(&self, changes: &mut watch::Receiver<()>) {
         while self.store.sizes().is_empty() {
             changes.changed().await.expect("invariant: this holds the sender");
         }
     }
 
-    /// Returns false if other replicas have to be asked.
+    /// Asks the members for their sizes, and stores the sums. Returns false, and stores nothing, if a member has failed
+    /// and other replicas have to be asked in its place.
     async fn round(&self, view: &View, ledger: &mut Ledger, peers: &Arc<PeerControl>, clock: Clock) -> bool {
-        self.used.read().values().for_each(|used| used.admitted.store(0, Ordering::Relaxed));
+        for size in self.sizes.read().values() {
+            size.admitted.store(0, Ordering::Relaxed);
+        }
+
         let mut questions = ledger.plan(view, clock.now());
-        let own = questions.remove(&view.this()).map(|question| (view.this(), self.answer(view, question)));
-        let asked = peers.ask_each(questions.keys().copied(), |peers, node: NodeId| {
+        let own_answer = questions.remove(&view.this()).map(|question| (view.this(), self.answer(view, question)));
+        let requests = peers.ask_each(questions.keys().copied(), |peers, node: NodeId| {
             let question = questions[&node].clone();
             async move { (node, peers.send::<SizesMessage>(node, &question).await) }
         });
-        let answers = asked.join_all().await.into_iter().chain(own);
-        let Some(report) = ledger.add_up(answers, clock.now(), |name| self.buckets.get(name).n.get()) else {
-            return false;
-        };
-        let mut used = self.used.write();
-        if report.is_whole {
-            used.retain(|name, _| report.sizes.contains_key(name));
+        let answers = requests.join_all().await.into_iter().chain(own_answer);
+
+        let n_of_bucket = |name: &str| self.buckets.get(name).n.get();
+        let Some(totals) = ledger.add_up(answers, clock.now(), n_of_bucket) else { return false };
+
+        let mut sizes = self.sizes.write();
+        if totals.is_whole {
+            sizes.retain(|name, _| totals.sizes.contains_key(name));
         }
-        report.sizes.into_iter().for_each(|(name, bytes)| used.entry(name).or_default().bytes = bytes);
+        for (name, bytes) in totals.sizes {
+            sizes.entry(name).or_default().bytes = bytes;
+        }
+
         true
     }
 }

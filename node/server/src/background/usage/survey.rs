@@ -1,7 +1,11 @@
 //! Estimates what grouped buckets hold in some partitions of this disk, and finds the groups that are far too large.
 //!
-//! A sample of partitions could miss a large group, or take it for typical. But all keys of a group are in one of 16,384 slices
-//! of the ring, and spread evenly within it. So the first rows of every slice stand for its rest.
+//! For other buckets, a few partitions are a good sample of all (`count.rs`). Here such a sample could miss a large
+//! group, or take it for typical. A *survey* therefore samples differently. The ring is cut into 16,384 *slices*. All
+//! keys of a group are in one slice, and spread evenly within it, so the first rows of a slice stand for its rest.
+//!
+//! A survey reads the first page of every slice that has rows. It spends what is left of its budget on the slices with
+//! the largest unread part, and then scales up what it has read of each.
 
 use std::collections::{BTreeMap, BinaryHeap};
 
@@ -13,33 +17,35 @@ use rondo_storage::store::Store;
 use super::count::{BucketUsage, Budget, CountLimits, PAGE_BYTES_MAX, PAGE_ROWS_MAX};
 use crate::catalogue::buckets::Buckets;
 
-/// The number of tokens in a slice, less one.
+/// The number of tokens in a slice, less one. As a mask, it selects the position of a token within its slice.
 const SLICE_MASK: u64 = u64::MAX >> PartitionCount::MAX.trailing_zeros();
 /// The number of rows in the first page of a slice. Each further page doubles what was read.
 const FIRST_ROWS: usize = 16;
-/// The number of groups that are counted in a slice. Its rows come in a random order, so a large group is among the first.
+/// The number of groups that are counted in a slice. Its rows come in a random order, so a large group is among the
+/// first that appear.
 const GROUPS_MAX: usize = 8;
-/// A group is large if it has this many times what a partition has on average without it.
+/// A group is large if it is this many times the size of an average partition, not counting the group itself.
 const SHARES_MIN: u64 = 10;
-/// Below both of these, no group is large.
+/// A group that is below both of these minimums is never large.
 const LARGE_KEYS_MIN: u64 = 100_000;
 const LARGE_BYTES_MIN: u64 = 100_000_000;
 /// The number of large groups that a node names.
 const LARGE_GROUPS_MAX: usize = 5;
 
-/// What the slices hold.
+/// The result of a survey. All its sizes are estimates.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     /// The grouped buckets, by name.
     pub(super) buckets: BTreeMap<String, BucketUsage>,
     /// All buckets together.
     all: BucketUsage,
+    /// The number of partitions that the survey is about.
     partitions: u64,
-    /// The groups that are above the minimum of a large one.
+    /// The groups that reach [`LARGE_KEYS_MIN`] or [`LARGE_BYTES_MIN`].
     candidates: Vec<GroupUsage>,
 }
 
-/// About what a group holds.
+/// An estimate of what a group holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GroupUsage {
     pub(crate) bucket: String,
@@ -47,7 +53,7 @@ pub(crate) struct GroupUsage {
     pub(crate) usage: BucketUsage,
 }
 
-/// The disk, and how its rows are judged.
+/// Runs a survey of one store.
 pub(super) struct Surveyor<'a> {
     pub(super) store: &'a Store,
     pub(super) properties: &'a Buckets,
@@ -55,65 +61,100 @@ pub(super) struct Surveyor<'a> {
     pub(super) now_us: u64,
 }
 
-/// What was read of a slice.
+/// What has been read of a slice so far.
 #[derive(Default)]
 struct Slice {
-    first: u64,
-    /// The last row so far. `None` before the first page, and after the last one.
-    through: Option<Bytes>,
-    rows: usize,
+    first_token: u64,
+    /// The row after which the next page begins. `None` before the first page, and after the last one.
+    resume_after: Option<Bytes>,
+    rows_read: usize,
+    /// All buckets together.
     all: BucketUsage,
+    /// The grouped buckets, by name.
     buckets: BTreeMap<String, BucketUsage>,
+    /// The first [`GROUPS_MAX`] groups that appeared.
     groups: Vec<GroupUsage>,
 }
 
 impl Surveyor<'_> {
-    /// Reads the beginning of every slice, and then more of the fullest ones. `None` if nothing could be read. Waits for the disk.
+    /// Reads the beginning of every slice, and then more of the fullest ones. Returns `None` if nothing could be read.
+    /// Waits for the disk.
     pub(super) fn run(&self, partitions: &PartitionSet, limits: CountLimits) -> Option<Survey> {
-        let (mut budget, mut slices, mut covered) = (Budget::new(limits), Vec::new(), 0.0);
-        // If the limits end this pass early, it is not always for the same partitions.
+        let mut budget = Budget::new(limits);
+
+        // The order depends on the time, so that a budget that runs out does not always skip the same partitions.
         let mut order = Vec::from_iter(partitions.iter());
         order.rotate_left(self.now_us as usize % partitions.len().max(1));
+
+        let mut slices = Vec::new();
+        let mut covered_partitions = 0.0;
         for partition in order {
-            covered += self.begin_slices(partitions.of().tokens(partition), &mut slices, &mut budget);
+            covered_partitions += self.read_first_pages(partitions.of().tokens(partition), &mut slices, &mut budget);
         }
-        let open = slices.iter().enumerate().filter(|(_, slice)| slice.through.is_some());
-        let mut open = BinaryHeap::from_iter(open.map(|(place, slice)| (slice.unread(), place)));
-        while let Some((_, place)) = open.pop().filter(|_| !budget.is_spent()) {
-            let slice = &mut slices[place];
-            if self.read_page(slice, &mut budget).is_some() && slice.through.is_some() {
-                open.push((slice.unread(), place));
-            }
-        }
-        (covered > 0.0).then(|| Survey::of(slices, partitions.len(), covered))
+
+        self.read_further_pages(&mut slices, &mut budget);
+
+        if covered_partitions > 0.0 { Some(Survey::of(slices, partitions.len(), covered_partitions)) } else { None }
     }
 
-    /// Reads the first page of each slice that has rows. Returns which part of the tokens is covered, 0 to 1. It is less than 1
-    /// if the budget is spent, or if rows cannot be read.
-    fn begin_slices(&self, (first, last): (Token, Token), slices: &mut Vec<Slice>, budget: &mut Budget) -> f64 {
+    /// Reads the first page of each slice that has rows between two tokens. Returns the fraction of that range that it
+    /// has covered, from 0 to 1. That is less than 1 if the budget runs out, or if rows cannot be read.
+    fn read_first_pages(&self, (first, last): (Token, Token), slices: &mut Vec<Slice>, budget: &mut Budget) -> f64 {
         let mut from = first;
+
         while !budget.is_spent() {
-            let Ok(next) = self.store.scan_tokens((from, last), None, 1, PAGE_BYTES_MAX) else { break };
-            let Some(row) = next.rows.first().map(|(row, _)| row).or(next.last.as_ref()) else { return 1.0 };
-            let mut slice = Slice { first: token_of(row) & !SLICE_MASK, ..Slice::default() };
+            // Looking for the next row skips all empty slices at once.
+            let Ok(probe) = self.store.scan_tokens((from, last), None, 1, PAGE_BYTES_MAX) else { break };
+            let next_row = probe.rows.first().map(|(row, _)| row).or(probe.last.as_ref());
+            let Some(next_row) = next_row else { return 1.0 };
+
+            let mut slice = Slice { first_token: token_of(next_row) & !SLICE_MASK, ..Slice::default() };
             let Some(()) = self.read_page(&mut slice, budget) else { break };
-            let end = slice.first | SLICE_MASK;
+            let slice_end = slice.last_token();
             slices.push(slice);
-            if end == last.0 {
+
+            if slice_end == last.0 {
                 return 1.0;
             }
-            from = Token(end + 1);
+            from = Token(slice_end + 1);
         }
+
         (from.0 - first.0) as f64 / (last.0 - first.0) as f64
     }
 
+    /// Spends the rest of the budget on unfinished slices, always on the one with the most unread tokens.
+    fn read_further_pages(&self, slices: &mut [Slice], budget: &mut Budget) {
+        let mut unfinished = BinaryHeap::new();
+        for (index, slice) in slices.iter().enumerate() {
+            if slice.resume_after.is_some() {
+                unfinished.push((slice.unread_tokens(), index));
+            }
+        }
+
+        while let Some((_, index)) = unfinished.pop()
+            && !budget.is_spent()
+        {
+            let slice = &mut slices[index];
+            let was_read = self.read_page(slice, budget).is_some();
+            if was_read && slice.resume_after.is_some() {
+                unfinished.push((slice.unread_tokens(), index));
+            }
+        }
+    }
+
+    /// Adds the next page of a slice to it. Returns `None` if the page cannot be read.
     fn read_page(&self, slice: &mut Slice, budget: &mut Budget) -> Option<()> {
-        let (tokens, rows_max) =
-            ((Token(slice.first), Token(slice.first | SLICE_MASK)), slice.rows.clamp(FIRST_ROWS, PAGE_ROWS_MAX));
-        let page = self.store.scan_tokens(tokens, slice.through.as_deref(), rows_max, PAGE_BYTES_MAX).ok()?;
+        let tokens = (Token(slice.first_token), Token(slice.last_token()));
+        let rows_max = slice.rows_read.clamp(FIRST_ROWS, PAGE_ROWS_MAX);
+        let page = self.store.scan_tokens(tokens, slice.resume_after.as_deref(), rows_max, PAGE_BYTES_MAX).ok()?;
         budget.spend(&page.rows);
-        slice.rows += page.rows.len() + page.damaged;
-        slice.through = page.last.filter(|_| !page.complete).map(|row| Bytes::copy_from_slice(&row));
+
+        slice.rows_read += page.rows.len() + page.damaged;
+        slice.resume_after = match page.last {
+            Some(row) if !page.complete => Some(Bytes::copy_from_slice(&row)),
+            _ => None,
+        };
+
         for (row, envelope) in page.rows {
             let Ok(key) = Key::from_row(row) else { continue };
             let mut usage = BucketUsage::default();
@@ -121,72 +162,111 @@ impl Surveyor<'_> {
                 slice.add(&key, &usage);
             }
         }
+
         Some(())
     }
 }
 
 impl Slice {
+    /// Adds one key to the slice's total, and, if it belongs to a group, to its bucket and its group.
     fn add(&mut self, key: &Key, usage: &BucketUsage) {
         self.all.add(usage);
+
         let Some(name) = key.group().map(|group| group.name()) else { return };
         self.buckets.entry(key.bucket().to_owned()).or_default().add(usage);
-        match self.groups.iter().position(|group| group.bucket == key.bucket() && group.name == name) {
-            Some(place) => self.groups[place].usage.add(usage),
-            None if self.groups.len() < GROUPS_MAX => {
-                self.groups.push(GroupUsage { bucket: key.bucket().into(), name: name.into(), usage: *usage });
-            }
-            None => {}
+
+        let known = self.groups.iter_mut().find(|group| group.bucket == key.bucket() && group.name == name);
+        if let Some(group) = known {
+            group.usage.add(usage);
+        } else if self.groups.len() < GROUPS_MAX {
+            self.groups.push(GroupUsage { bucket: key.bucket().into(), name: name.into(), usage: *usage });
         }
+    }
+
+    fn last_token(&self) -> u64 {
+        self.first_token | SLICE_MASK
     }
 
     /// The number of tokens after the last row that was read.
-    fn unread(&self) -> u64 {
-        self.through.as_ref().map_or(0, |row| (self.first | SLICE_MASK) - token_of(row))
+    fn unread_tokens(&self) -> u64 {
+        match &self.resume_after {
+            Some(row) => self.last_token() - token_of(row),
+            None => 0,
+        }
     }
 
-    /// How much larger the slice is than what was read. The last row marks the end of that part, so it does not count.
-    fn factor(&self) -> f64 {
-        if self.through.is_none() {
+    /// How many times as large the whole slice is as the part that was read.
+    fn scale_factor(&self) -> f64 {
+        if self.resume_after.is_none() {
             return 1.0;
         }
-        let read = (SLICE_MASK - self.unread() + 1) as f64 / SLICE_MASK as f64;
-        ((self.rows.max(2) - 1) as f64 / self.rows.max(1) as f64 / read).max(1.0)
+
+        let tokens_read = SLICE_MASK - self.unread_tokens() + 1;
+        let fraction_read = tokens_read as f64 / SLICE_MASK as f64;
+
+        // The last row marks the end of the part that was read, so it does not count towards the density of rows.
+        let rows_before_last = self.rows_read.max(2) - 1;
+        let correction = rows_before_last as f64 / self.rows_read.max(1) as f64;
+
+        (correction / fraction_read).max(1.0)
     }
 }
 
 impl Survey {
-    /// The slices are those of `covered` partitions, which stand for all.
-    fn of(slices: Vec<Slice>, partitions: usize, covered: f64) -> Self {
+    /// Scales the slices up to an estimate for all `partitions`. They come from `covered_partitions` of them.
+    fn of(slices: Vec<Slice>, partitions: usize, covered_partitions: f64) -> Self {
         let mut survey = Self { partitions: partitions as u64, ..Self::default() };
-        let spread = partitions as f64 / covered;
+
+        // First each slice is scaled up from the part of it that was read.
         for slice in slices {
-            let factor = slice.factor();
+            let factor = slice.scale_factor();
+
             survey.all.add(&slice.all.scaled(factor));
             for (bucket, usage) in slice.buckets {
                 survey.buckets.entry(bucket).or_default().add(&usage.scaled(factor));
             }
-            let groups = slice.groups.into_iter().map(|it| GroupUsage { usage: it.usage.scaled(factor), ..it });
-            let is_sizeable = |it: &GroupUsage| it.usage.keys >= LARGE_KEYS_MIN || it.usage.bytes >= LARGE_BYTES_MIN;
-            survey.candidates.extend(groups.filter(is_sizeable));
+
+            for mut group in slice.groups {
+                group.usage = group.usage.scaled(factor);
+                if group.usage.keys >= LARGE_KEYS_MIN || group.usage.bytes >= LARGE_BYTES_MIN {
+                    survey.candidates.push(group);
+                }
+            }
         }
-        survey.buckets.values_mut().chain([&mut survey.all]).for_each(|usage| *usage = usage.scaled(spread));
+
+        // Then the covered partitions stand for the others. Groups are not scaled again, as each is in a single slice.
+        let factor = partitions as f64 / covered_partitions;
+        for usage in survey.buckets.values_mut() {
+            *usage = usage.scaled(factor);
+        }
+        survey.all = survey.all.scaled(factor);
+
         survey
     }
 
-    /// The groups that are far larger than their share, the one with the most bytes first.
+    /// The groups that are far larger than an average partition, the one with the most bytes first.
     pub(super) fn large_groups(&self) -> Vec<GroupUsage> {
-        let exceeds =
-            |own: u64, all: u64, min| own >= min && own * self.partitions >= SHARES_MIN * all.saturating_sub(own);
-        let is_large = |GroupUsage { usage, .. }: &&GroupUsage| {
-            exceeds(usage.keys, self.all.keys, LARGE_KEYS_MIN) || exceeds(usage.bytes, self.all.bytes, LARGE_BYTES_MIN)
-        };
-        let mut large = Vec::from_iter(self.candidates.iter().filter(is_large).cloned());
+        let mut large = Vec::from_iter(self.candidates.iter().filter(|group| self.is_large(&group.usage)).cloned());
         large.sort_by_key(|group| std::cmp::Reverse(group.usage.bytes));
         large.truncate(LARGE_GROUPS_MAX);
         large
     }
+
+    fn is_large(&self, group: &BucketUsage) -> bool {
+        if group.keys >= LARGE_KEYS_MIN && self.dwarfs_average_partition(group.keys, self.all.keys) {
+            return true;
+        }
+        group.bytes >= LARGE_BYTES_MIN && self.dwarfs_average_partition(group.bytes, self.all.bytes)
+    }
+
+    /// Whether a group's part of `total` is [`SHARES_MIN`] times what each partition has of the rest, on average.
+    fn dwarfs_average_partition(&self, group: u64, total: u64) -> bool {
+        let rest = total.saturating_sub(group);
+        group * self.partitions >= SHARES_MIN * rest
+    }
 }
 
+/// The token with which a row's key begins.
 fn token_of(row: &[u8]) -> u64 {
     row.first_chunk().map_or(0, |token| u64::from_be_bytes(*token))
 }

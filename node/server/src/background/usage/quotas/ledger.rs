@@ -1,12 +1,16 @@
-//! Decides which member reports on which partitions, and adds up the reports. It does no I/O.
+//! The bookkeeping behind quotas: decides which member reports the bucket sizes in which partitions, and adds up the
+//! reports. It does no I/O. In each round, `quotas.rs` calls [`Ledger::plan`], sends the requests, and passes the
+//! responses to [`Ledger::add_up`].
 //!
-//! Each partition is given to one of its replicas, so it counts once, whatever the N of a bucket is and also during a move.
+//! Each partition is assigned to one of its replicas, so it counts once, whatever the N of a bucket is, and also during
+//! a move. The partitions of one member are its *share*. A member's first report on its share is *whole*, with every
+//! bucket. Later reports have only the sizes that have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rondo_coordinator::Now;
-use rondo_ring::{Liveness, NodeId, PartitionSet, View};
+use rondo_ring::{Liveness, NodeId, PartitionId, PartitionSet, View};
 use rondo_storage::store::SizeReport;
 
 use super::{Answer, Question};
@@ -14,76 +18,113 @@ use super::{Answer, Question};
 /// For this long, other replicas are asked in place of a member with a [`Fault`].
 const AVOIDED_FOR: Duration = Duration::from_secs(10);
 
-/// Why another replica is preferred. The lesser evil comes first.
+/// Why another replica is preferred to a member. The order matters: the less serious fault comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {
+    /// The member may lack writes. It is still asked if no replica is better.
     Incomplete,
+    /// The member is not up, or has not responded. It is not asked.
     Silent,
 }
 
-/// What a member has reported.
+/// The partitions that are assigned to a member, and what it has reported about them.
 #[derive(Debug)]
 struct Share {
     partitions: PartitionSet,
+    /// Tells the member which changes it has already reported. It is 0 before the first report.
     since: u64,
+    /// The bytes of each bucket in these partitions.
     sizes: BTreeMap<String, u64>,
 }
 
+/// The size of a bucket in the whole cluster.
 #[derive(Clone, Copy, Debug, Default)]
 struct Total {
     bytes: u64,
-    /// The part of `bytes` that was in partitions whose replicas in this bucket are all away now.
+    /// The part of `bytes` that no member reports now, because all replicas of those keys are away. It is carried over
+    /// from the earlier total, so that the bucket does not seem to shrink.
     unseen: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     shares: BTreeMap<NodeId, Share>,
-    /// With the time until which the member is avoided.
+    /// The members with a fault, each with the time until which it is avoided.
     faults: BTreeMap<NodeId, (Fault, Now)>,
-    /// The most replicas of one partition that were passed over. A bucket whose N is no greater has keys that no member reports.
-    passed_over: u8,
+    /// The largest number of replicas that were skipped at the head of any partition's replica list. A bucket whose N
+    /// is no greater has keys that no member reports.
+    skipped_replicas_max: u8,
     totals: BTreeMap<String, Total>,
-    /// What has happened since the totals were computed.
+
+    // The remaining fields describe what has happened since the totals were last computed.
+    /// The buckets for which a new size was reported.
     changed: BTreeSet<String>,
+    /// Whether some member has sent a whole report.
     has_whole_report: bool,
+    /// Whether partitions were assigned to different members.
     is_reassigned: bool,
 }
 
 impl Ledger {
-    /// Returns the questions of the next round.
+    /// Assigns the partitions to members, and returns the requests of the next round.
     pub(super) fn plan(&mut self, view: &View, now: Now) -> BTreeMap<NodeId, Question> {
         self.faults.retain(|_, (_, until)| now < *until);
-        let (mut assigned, mut passed_over) = (BTreeMap::new(), 0);
+
+        let mut assigned = BTreeMap::new();
+        self.skipped_replicas_max = 0;
         for partition in view.partitions().all() {
-            // The first replicas are the same for every N.
-            let replicas = view.placement_of(partition, view.topology().n()).read_set();
-            let ranked = replicas.iter().zip(0..).map(|(replica, place)| (self.fault(view, *replica), place, *replica));
-            let Some((_, place, replica)) = ranked.min().filter(|(fault, ..)| *fault != Some(Fault::Silent)) else {
-                passed_over = u8::MAX;
+            let Some((replica, skipped)) = self.choose_reporter(view, partition) else {
+                // This partition is not reported at all, which affects buckets of every N.
+                self.skipped_replicas_max = u8::MAX;
                 continue;
             };
-            passed_over = passed_over.max(place);
+
+            self.skipped_replicas_max = self.skipped_replicas_max.max(skipped);
             assigned.entry(replica).or_insert_with(|| PartitionSet::empty(view.partitions())).insert(partition);
         }
-        let before = self.shares.len();
+
+        // A member's earlier reports remain valid only if it keeps exactly the same partitions.
+        let shares_before = self.shares.len();
         self.shares.retain(|node, share| assigned.get(node) == Some(&share.partitions));
-        self.is_reassigned |= self.shares.len() != before || assigned.len() != before;
-        self.passed_over = passed_over;
-        let question = |(node, partitions): (NodeId, PartitionSet)| {
+        if self.shares.len() != shares_before || assigned.len() != shares_before {
+            self.is_reassigned = true;
+        }
+
+        let mut questions = BTreeMap::new();
+        for (node, partitions) in assigned {
             let share = self.shares.entry(node).or_insert(Share { partitions, since: 0, sizes: BTreeMap::new() });
-            (node, Question { partitions: share.partitions.words().to_vec(), since: share.since })
-        };
-        assigned.into_iter().map(question).collect()
+            questions.insert(node, Question { partitions: share.partitions.words().to_vec(), since: share.since });
+        }
+        questions
+    }
+
+    /// Chooses the replica that reports on a partition: the first one without a fault, or else the first incomplete
+    /// one. Also returns how many replicas precede it. Returns `None` if all are silent.
+    fn choose_reporter(&self, view: &View, partition: PartitionId) -> Option<(NodeId, u8)> {
+        // The first replicas are the same for every N, so an earlier replica has the keys of more buckets.
+        let replicas = view.placement_of(partition, view.topology().n()).read_set();
+
+        let ranked =
+            replicas.iter().zip(0..).map(|(&replica, position)| (self.fault(view, replica), position, replica));
+        let (fault, position, replica) = ranked.min()?;
+        if fault == Some(Fault::Silent) {
+            return None;
+        }
+
+        Some((replica, position))
     }
 
     fn fault(&self, view: &View, node: NodeId) -> Option<Fault> {
         let is_away = node != view.this() && view.liveness(node) != Liveness::Up;
-        if is_away { Some(Fault::Silent) } else { self.faults.get(&node).map(|(fault, _)| *fault) }
+        if is_away {
+            return Some(Fault::Silent);
+        }
+
+        self.faults.get(&node).map(|(fault, _)| *fault)
     }
 
-    /// Takes the answers of a round, and returns the totals that have changed. `None` if other replicas have to be asked first.
-    /// `n_of` returns the N of a bucket.
+    /// Takes the responses of a round, and returns the totals that have changed. Returns `None` if a member has shown a
+    /// new fault, so that other replicas have to be asked first. `n_of` returns the N of a bucket.
     pub(super) fn add_up(
         &mut self,
         answers: impl Iterator<Item = (NodeId, Option<Answer>)>,
@@ -91,53 +132,75 @@ impl Ledger {
         n_of: impl Fn(&str) -> u8,
     ) -> Option<SizeReport> {
         let mut has_new_fault = false;
+
         for (node, answer) in answers {
             let fault = match answer {
                 Some(Answer { report, is_incomplete }) => {
-                    self.take(node, report);
-                    is_incomplete.then_some(Fault::Incomplete)
+                    self.record_report(node, report);
+                    if !is_incomplete {
+                        continue;
+                    }
+                    Fault::Incomplete
                 }
-                None => Some(Fault::Silent),
+                None => Fault::Silent,
             };
-            if let Some(fault) = fault {
-                let known = self.faults.insert(node, (fault, now + AVOIDED_FOR));
-                has_new_fault |= known.is_none_or(|(known, _)| known != fault);
+
+            let previous = self.faults.insert(node, (fault, now + AVOIDED_FOR));
+            if previous.is_none_or(|(previous_fault, _)| previous_fault != fault) {
+                has_new_fault = true;
             }
         }
-        (!has_new_fault).then(|| self.compute_totals(n_of))
+
+        if has_new_fault {
+            return None;
+        }
+        Some(self.compute_totals(n_of))
     }
 
-    fn take(&mut self, node: NodeId, SizeReport { sizes, is_whole, next }: SizeReport) {
+    fn record_report(&mut self, node: NodeId, SizeReport { sizes, is_whole, next }: SizeReport) {
         let Some(share) = self.shares.get_mut(&node) else { return };
+
         if is_whole {
             share.sizes.clear();
+            self.has_whole_report = true;
         }
-        self.has_whole_report |= is_whole;
+
         self.changed.extend(sizes.keys().cloned());
         share.sizes.extend(sizes);
         share.since = next;
     }
 
+    /// Recomputes the totals that may have changed, and returns them.
     fn compute_totals(&mut self, n_of: impl Fn(&str) -> u8) -> SizeReport {
         let is_reassigned = std::mem::take(&mut self.is_reassigned);
-        let is_whole = std::mem::take(&mut self.has_whole_report) || is_reassigned;
+        let has_whole_report = std::mem::take(&mut self.has_whole_report);
         let mut names = std::mem::take(&mut self.changed);
+
+        // If a share has been replaced, any bucket may have changed or disappeared.
+        let is_whole = has_whole_report || is_reassigned;
         if is_whole {
             names = self.shares.values().flat_map(|share| share.sizes.keys()).cloned().collect();
             self.totals.retain(|name, _| names.contains(name));
         }
+
         let mut sizes = BTreeMap::new();
         for name in names {
             let parts = self.shares.values().filter_map(|share| share.sizes.get(&name).copied());
-            let (seen, total) = (parts.fold(0, u64::saturating_add), self.totals.entry(name.clone()).or_default());
-            if n_of(&name) > self.passed_over {
+            let reported = parts.fold(0, u64::saturating_add);
+            let total = self.totals.entry(name.clone()).or_default();
+
+            let is_fully_reported = n_of(&name) > self.skipped_replicas_max;
+            if is_fully_reported {
                 total.unseen = 0;
             } else if is_reassigned {
-                total.unseen = total.bytes.saturating_sub(seen);
+                // What has dropped out of the reports with this reassignment is assumed to be on the absent replicas.
+                total.unseen = total.bytes.saturating_sub(reported);
             }
-            total.bytes = seen.saturating_add(total.unseen);
+
+            total.bytes = reported.saturating_add(total.unseen);
             sizes.insert(name, total.bytes);
         }
+
         SizeReport { sizes, is_whole, next: 0 }
     }
 }
