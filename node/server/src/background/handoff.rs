@@ -1,14 +1,20 @@
-//! Drives the delivery of hints (`antientropy/src/handoff.rs`) with the local store, the peers and the clock.
+//! Hinted handoff: delivers the hints on this disk, and removes each one once it has been stored elsewhere.
+//!
+//! The state machine [`Handoff`] (`antientropy/src/handoff.rs`) decides when to read, send and remove hints. The loop
+//! in [`deliver`] starts each of its actions in the background, and feeds the result back as a [`HandoffEvent`].
+//!
+//! This file also decides where a hint goes. Its *target* is the replica that missed the write, and normally receives
+//! it. If the hint cannot wait for the target, it goes to another replica of the key, and anti-entropy repairs the
+//! target from there. A hint is never dropped, because it may be the only copy of an acknowledged write.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rondo_antientropy::Handoff;
 use rondo_antientropy::handoff::{
     Action, AddressedHint, AddressedHints, DeliveryRoute, PAGE_BYTES_MAX, PAGE_ROWS_MAX, SendResult,
 };
-use rondo_antientropy::{OldestHint, OldestHintAge};
+use rondo_antientropy::{Handoff, OldestHint, OldestHintAge};
 use rondo_coordinator::{Refusal, ReplicaError, ReplicaReply, ReplicaRequest, Replicas};
 use rondo_host::spawn_blocking;
 use rondo_peers::{Network, Peers};
@@ -28,14 +34,28 @@ use crate::time::Clock;
 
 /// How often the state machine checks the targets. A change of the membership triggers a check at once.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// A hint may take this long while its bytes move. The transport gives up within seconds if they do not.
+/// The time limit for sending a hint. It is generous, because the transport gives up within seconds if no bytes move.
 const SEND_MAX: Duration = Duration::from_secs(3_600);
 
-/// Events for the state machine. Their number is bounded by the reads and transfers that it allows at a time (O2).
+/// The result of an action, for the hints of one target.
 enum HandoffEvent {
+    /// A page of hints was read, or could not be read (`None`).
     Page(NodeId, Option<AddressedHints>),
+    /// The attempt to deliver the hint with this row key has ended.
     Sent(NodeId, Bytes, SendResult),
+    /// The attempt to remove a hint has ended.
     Removed(NodeId),
+}
+
+/// The channel needs no bound, because the state machine allows only a limited number of actions at a time (O2).
+type EventSender = mpsc::UnboundedSender<HandoffEvent>;
+
+/// A delivered hint that can be removed.
+struct Removal {
+    target: NodeId,
+    row: Bytes,
+    /// Identifies the delivered version. A hint into which a newer write has been merged must stay.
+    digest: u64,
 }
 
 /// The components that the delivery of hints needs.
@@ -54,10 +74,13 @@ pub(crate) async fn deliver(delivery: HintDelivery, network: Arc<Network>, worke
     let replicas = Peers::new(&network);
     let (events, mut received) = mpsc::unbounded_channel();
     let mut changes = delivery.membership.changes();
+
     let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     let mut handoff = Handoff::default();
     let mut job = None;
+
     loop {
         let mut actions = tokio::select! {
             biased;
@@ -69,8 +92,15 @@ pub(crate) async fn deliver(delivery: HintDelivery, network: Arc<Network>, worke
         while let Ok(event) = received.try_recv() {
             actions.extend(delivery.on_event(&mut handoff, event, &worker));
         }
+
         delivery.carry_out(actions, &replicas, &events);
-        job = (handoff.active() > 0).then(|| job.take().unwrap_or_else(|| worker.job()));
+
+        // The worker shows as busy for as long as it has a job.
+        if handoff.active() == 0 {
+            job = None;
+        } else if job.is_none() {
+            job = Some(worker.job());
+        }
     }
 }
 
@@ -79,6 +109,7 @@ impl HintDelivery {
         if matches!(event, HandoffEvent::Page(_, None) | HandoffEvent::Sent(_, _, SendResult::Failed)) {
             worker.failed("a hint could not be delivered");
         }
+
         let now = self.clock.now();
         match event {
             HandoffEvent::Page(target, page) => handoff.on_page(target, page, now),
@@ -87,47 +118,77 @@ impl HintDelivery {
         }
     }
 
+    /// Tells the state machine which targets have hints, and whether those can be delivered now.
     fn check_targets(&self, handoff: &mut Handoff) -> Vec<Action> {
-        let counts = if mutant("keeps hints") { Vec::new() } else { self.store.hints().counts() };
+        let keeps_hints = mutant("keeps hints");
+        let counts = if keeps_hints { Vec::new() } else { self.store.hints().counts() };
+
         let published = self.membership.now();
-        let (Some(view), false) = (&published.view, published.are_hints_given_up) else { return Vec::new() };
-        let oldest_wanted_us = self.store.clock().now_us().saturating_sub(self.age_max.as_micros() as u64);
-        let route = |target, oldest_us| match view.liveness(target) {
-            Liveness::Up => DeliveryRoute::Target,
-            _ if oldest_us < oldest_wanted_us || !is_member(view, target) || leaves(view) => {
+        let Some(view) = &published.view else { return Vec::new() };
+
+        // The cluster has gone on without this node's data. Its hints could bring back values that were deleted since.
+        if published.are_hints_given_up {
+            return Vec::new();
+        }
+
+        let too_old_before_us = self.too_old_before_us();
+        let mut targets = Vec::new();
+        for (target, count) in counts {
+            let has_old_hints = count.oldest_us < too_old_before_us;
+
+            let route = if view.liveness(target) == Liveness::Up {
+                DeliveryRoute::Target
+            } else if has_old_hints || !self.may_keep_hints_for(view, target) {
                 DeliveryRoute::OtherReplicas
-            }
-            _ if self.membership.drain.is_drained() => DeliveryRoute::OtherReplicas,
-            _ => DeliveryRoute::None,
-        };
-        let targets: Vec<_> =
-            counts.into_iter().map(|(target, count)| (target, route(target, count.oldest_us))).collect();
+            } else {
+                DeliveryRoute::None
+            };
+            targets.push((target, route));
+        }
+
         handoff.begin_due(&targets, self.clock.now())
     }
 
-    fn carry_out(&self, actions: Vec<Action>, replicas: &Peers, events: &mpsc::UnboundedSender<HandoffEvent>) {
+    /// Whether hints may wait here for a target that is not up. Both nodes must be going to stay.
+    fn may_keep_hints_for(&self, view: &View, target: NodeId) -> bool {
+        let is_target_a_member = view.topology().member(target).is_some();
+        is_target_a_member && !is_leaving(view) && !self.membership.drain.is_drained()
+    }
+
+    /// Hints from before this time, in µs since 1970, are older than `age_max`.
+    fn too_old_before_us(&self) -> u64 {
+        self.store.clock().now_us().saturating_sub(self.age_max.as_micros() as u64)
+    }
+
+    /// Starts the actions. Each reports its result to `events`.
+    fn carry_out(&self, actions: Vec<Action>, replicas: &Peers, events: &EventSender) {
         let mut removals = Vec::new();
+
         for action in actions {
             match action {
-                Action::Read { target, after } => self.read(target, after, events.clone()),
+                Action::Read { target, after } => self.read_page(target, after, events.clone()),
                 Action::Send { target, hint } => self.send(target, hint, replicas, events.clone()),
-                Action::Remove { target, row, digest } => removals.push((target, row, digest)),
+                Action::Remove { target, row, digest } => removals.push(Removal { target, row, digest }),
             }
         }
+
         if !removals.is_empty() {
             self.remove(removals, events.clone());
         }
     }
 
-    /// Reads a page of hints. The control thread must not wait for the disk.
-    fn read(&self, target: NodeId, after: Option<Bytes>, events: mpsc::UnboundedSender<HandoffEvent>) {
+    /// Reads a page of hints on a blocking thread, and chooses a recipient for each.
+    fn read_page(&self, target: NodeId, after: Option<Bytes>, events: EventSender) {
         let delivery = self.clone();
+
         spawn_blocking(move || {
             let page = delivery.store.hints().page(target, after.as_deref(), PAGE_ROWS_MAX, PAGE_BYTES_MAX);
             let page = page.inspect_err(|error| tracing::warn!(%error, %target, "hints could not be read")).ok();
 
-            // A drained node compares each hint with its own row of the key.
-            if let Some(page) = page.as_ref().filter(|_| delivery.membership.drain.is_drained()) {
+            // A drained node compares each hint with its own row of the key, so it reads those rows together.
+            if let Some(page) = &page
+                && delivery.membership.drain.is_drained()
+            {
                 delivery.store.prefetch(page.hints.iter().map(|hint| hint.key.row()), RowPart::Whole);
             }
 
@@ -137,87 +198,123 @@ impl HintDelivery {
                 last: page.last,
                 complete: page.complete,
             });
+
             // Sending fails only while the process ends.
             let _ = events.send(HandoffEvent::Page(target, hints));
         });
     }
 
-    /// Chooses where a hint goes: to its target if that is up and owns the key. If the target has been away for too
-    /// long or no longer owns the key, it goes to another replica, where anti-entropy finds it. A replica that hands the
-    /// key over does not count any more. `None`: it stays here.
+    /// Chooses the node that receives a hint. Returns `None` if the hint stays here for now.
     fn address_hint(&self, view: &View, target: NodeId, hint: Hint) -> Option<AddressedHint> {
+        // These exclude a replica that is handing the key over to another node.
         let n = view.replication(hint.key.bucket(), self.buckets.get(hint.key.bucket()).first_n());
         let mut replicas = view.lasting_replicas(hint.key.token(), n);
         replicas.sort_by_key(|replica| view.distance(*replica));
-        let is_replica = replicas.contains(&target);
-        let oldest_wanted_us = self.store.clock().now_us().saturating_sub(self.age_max.as_micros() as u64);
-        // A drained node may lose its disk before the target is back.
-        let is_at_risk =
-            || self.membership.drain.is_drained() && may_be_only_copy(&self.store, view, &self.buckets, &hint);
-        let to = match view.liveness(target) {
-            Liveness::Up if is_replica => target,
-            _ if is_replica && hint.since_us >= oldest_wanted_us && !leaves(view) && !is_at_risk() => return None,
-            _ if replicas.contains(&view.this()) && !leaves(view) => view.this(),
-            _ => replicas
-                .iter()
-                .copied()
-                .find(|&replica| replica != view.this() && view.liveness(replica) == Liveness::Up)?,
+
+        let is_target_a_replica = replicas.contains(&target);
+        let is_too_old = hint.since_us < self.too_old_before_us();
+
+        let to = if !is_target_a_replica {
+            substitute_recipient(view, &replicas)?
+        } else if view.liveness(target) == Liveness::Up {
+            target
+        } else if is_too_old || self.may_be_lost_here(view, &hint) {
+            substitute_recipient(view, &replicas)?
+        } else {
+            return None;
         };
-        if is_replica && to != target {
+
+        // The target still lacks the write. It counts as behind until `anti_entropy/omissions.rs` has repaired it.
+        if is_target_a_replica && to != target {
             self.store.hints().omit(target, hint.since_us);
         }
-        let (row, planned) = (hint.key.row().clone(), view.topology().epoch());
-        Some(AddressedHint { row, object: hint.object, digest: hint.digest, to, distance: view.distance(to), planned })
+
+        Some(AddressedHint {
+            row: hint.key.row().clone(),
+            object: hint.object,
+            digest: hint.digest,
+            to,
+            distance: view.distance(to),
+            planned: view.topology().epoch(),
+        })
     }
 
-    fn send(&self, target: NodeId, hint: AddressedHint, replicas: &Peers, events: mpsc::UnboundedSender<HandoffEvent>) {
+    /// Whether a hint's write could disappear with this node before the target is back.
+    fn may_be_lost_here(&self, view: &View, hint: &Hint) -> bool {
+        if is_leaving(view) {
+            return true;
+        }
+
+        // A drained node may be about to lose its disk.
+        self.membership.drain.is_drained() && may_be_only_copy(&self.store, view, &self.buckets, hint)
+    }
+
+    /// Delivers a hint to its recipient, which may be this node.
+    fn send(&self, target: NodeId, hint: AddressedHint, replicas: &Peers, events: EventSender) {
         let AddressedHint { row, object, to, planned, .. } = hint;
         let Ok(key) = Key::from_row(row.clone()) else { return };
-        if self.membership.now().view.as_ref().is_some_and(|view| view.this() == to) {
-            return self.merge(target, key, object, planned, events);
+
+        let is_for_this_node = self.membership.now().view.as_ref().is_some_and(|view| view.this() == to);
+        if is_for_this_node {
+            self.merge_locally(target, key, object, planned, events);
+            return;
         }
-        let reply = Box::new(move |result| {
-            let _ = events.send(HandoffEvent::Sent(target, row, outcome(&result)));
+
+        let on_reply = Box::new(move |result| {
+            let _ = events.send(HandoffEvent::Sent(target, row, send_result(&result)));
         });
-        let limit = if mutant("gives a hint five seconds") { Duration::from_secs(5) } else { SEND_MAX };
-        replicas.send(to, ReplicaRequest::Deliver { key, object }, planned, None, self.clock.now() + limit, reply);
+
+        let mut time_limit = SEND_MAX;
+        if mutant("gives a hint five seconds") {
+            time_limit = Duration::from_secs(5);
+        }
+        let deadline = self.clock.now() + time_limit;
+
+        replicas.send(to, ReplicaRequest::Deliver { key, object }, planned, None, deadline, on_reply);
     }
 
-    /// Merges a hint locally, because this node is a replica itself.
-    fn merge(
-        &self,
-        target: NodeId,
-        key: Key,
-        object: Bytes,
-        planned: Epoch,
-        events: mpsc::UnboundedSender<HandoffEvent>,
-    ) {
+    /// Merges a hint into this node's own replica of the key. `planned` is the epoch in which it was addressed.
+    fn merge_locally(&self, target: NodeId, key: Key, object: Bytes, planned: Epoch, events: EventSender) {
         let store = self.store.clone();
+
         spawn_blocking(move || {
-            let (row, later) = (key.row().clone(), events.clone());
+            let row = key.row().clone();
+            let events_when_done = events.clone();
             let done = Box::new(move |result: Result<(), _>| {
                 let sent = if result.is_ok() { SendResult::Stored } else { SendResult::Failed };
-                let _ = later.send(HandoffEvent::Sent(target, row, sent));
+                let _ = events_when_done.send(HandoffEvent::Sent(target, row, sent));
             });
-            // As on another replica: without a plan, the store takes a hint of an ended generation as a late write.
-            let is_open =
-                store.buckets().is_open_for(&key, &object) || mutant("keeps its own hints of ended generations");
-            let planned = if is_open { planned } else { Epoch::ANY };
-            if store.merge(&key, &object, Durability::Fsync, planned, IoMode::Blocking, |_| Some(done)).is_err() {
+
+            // If the bucket's mode has changed since the write, the store accepts the hint only with `Epoch::ANY`, and
+            // keeps it as a late write (`late_writes.rs`). A remote replica treats a hint in the same way.
+            let mut epoch = if store.buckets().is_open_for(&key, &object) { planned } else { Epoch::ANY };
+            if mutant("keeps its own hints of ended generations") {
+                epoch = planned;
+            }
+
+            let queued = store.merge(&key, &object, Durability::Fsync, epoch, IoMode::Blocking, |_| Some(done));
+            if queued.is_err() {
                 let _ = events.send(HandoffEvent::Sent(target, key.row().clone(), SendResult::Failed));
             }
         });
     }
 
-    fn remove(&self, removals: Vec<(NodeId, Bytes, u64)>, events: mpsc::UnboundedSender<HandoffEvent>) {
+    /// Removes delivered hints on a blocking thread. Sends one event for each, even if its removal fails.
+    fn remove(&self, removals: Vec<Removal>, events: EventSender) {
         let store = self.store.clone();
+
         spawn_blocking(move || {
-            for (target, row, digest) in removals {
-                let later = events.clone();
-                let done = Box::new(move |_: Result<(), EngineError>| drop(later.send(HandoffEvent::Removed(target))));
-                let key = Key::from_row(row);
-                let begun = key.ok().is_some_and(|key| store.hints().remove(target, &key, digest, done).is_ok());
-                if !begun {
+            for Removal { target, row, digest } in removals {
+                let events_when_done = events.clone();
+                let done = Box::new(move |_: Result<(), EngineError>| {
+                    let _ = events_when_done.send(HandoffEvent::Removed(target));
+                });
+
+                let is_queued = match Key::from_row(row) {
+                    Ok(key) => store.hints().remove(target, &key, digest, done).is_ok(),
+                    Err(_) => false,
+                };
+                if !is_queued {
                     let _ = events.send(HandoffEvent::Removed(target));
                 }
             }
@@ -225,16 +322,23 @@ impl HintDelivery {
     }
 }
 
-fn is_member(view: &View, node: NodeId) -> bool {
-    view.topology().member(node).is_some()
+/// Chooses the replica that takes a hint in place of its target: this node if it is a replica and stays in the cluster,
+/// and otherwise the first of the others that is up. `replicas` has the nearest first.
+fn substitute_recipient(view: &View, replicas: &[NodeId]) -> Option<NodeId> {
+    if replicas.contains(&view.this()) && !is_leaving(view) {
+        return Some(view.this());
+    }
+
+    replicas.iter().copied().find(|&replica| replica != view.this() && view.liveness(replica) == Liveness::Up)
 }
 
-/// Whether this node leaves the cluster. Its hints then go to replicas that stay, even if their targets are only away.
-fn leaves(view: &View) -> bool {
+/// Whether this node is leaving the cluster. Its hints then go to replicas that stay, even if their targets are only
+/// temporarily down.
+fn is_leaving(view: &View) -> bool {
     view.topology().member(view.this()).is_none_or(|member| member.role != Role::Normal)
 }
 
-fn outcome(result: &Result<ReplicaReply, ReplicaError>) -> SendResult {
+fn send_result(result: &Result<ReplicaReply, ReplicaError>) -> SendResult {
     match result {
         Ok(ReplicaReply::Merged | ReplicaReply::MergedConcurrent(_)) => SendResult::Stored,
         Ok(ReplicaReply::Refused(Refusal::Busy)) => SendResult::Busy,
@@ -242,8 +346,8 @@ fn outcome(result: &Result<ReplicaReply, ReplicaError>) -> SendResult {
     }
 }
 
-/// The age of the oldest hint, for a node that wants to remove a tombstone.
-pub(crate) fn oldest(store: &Store, asked: OldestHint) -> OldestHintAge {
+/// Tells a node that wants to remove a tombstone the age of this node's oldest hint in the partition.
+pub(crate) fn oldest(store: &Store, request: OldestHint) -> OldestHintAge {
     let age_ms = |oldest_us| store.clock().now_us().saturating_sub(oldest_us) / 1_000 + 1;
-    OldestHintAge { age_ms: store.hints().oldest(asked.partition).map(age_ms) }
+    OldestHintAge { age_ms: store.hints().oldest(request.partition).map(age_ms) }
 }

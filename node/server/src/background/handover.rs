@@ -1,8 +1,14 @@
-//! A drained node copies to other nodes what only it may have, so that its disk can be replaced
-//! (docs/decisions/0101-stopping-safely.md).
+//! The handover of a drained node: it copies to other nodes the data that only it may have, so that it can stop and its
+//! disk can be replaced (docs/decisions/0101-stopping-safely.md).
 //!
-//! One pass is enough, however many writes go on. From the start of the drain, the node acknowledges no write without
-//! a second copy (C30), and takes no further hints.
+//! A handover has three steps, and reports its progress to the [`DrainState`]:
+//!
+//! 1. It waits until hinted handoff has delivered the hints that may be the only copies of their writes.
+//! 2. It waits until this node's late writes (see `late_writes.rs`) have been moved to their bucket.
+//! 3. It pushes each partition to one other replica.
+//!
+//! One pass is enough, even while clients keep writing. From the start of the drain, the node acknowledges no write
+//! without a second copy (C30), and takes no further hints.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -38,8 +44,9 @@ type KeyRange = (PartitionId, Replication);
 pub(crate) async fn run(drain: Arc<DrainState>, anti_entropy: Arc<AntiEntropy>, clock: Clock, worker: Worker) {
     loop {
         let number = drain.until_drained().await;
-        let job = Job { drain: &drain, number, anti_entropy: &anti_entropy };
+        let job = HandoverJob { drain: &drain, number, anti_entropy: &anti_entropy };
 
+        // Only the end of the drain completes the `select!`, so there is one handover for each drain.
         let handing_over = async {
             worker.work(job.hand_over()).await;
             pending().await
@@ -53,8 +60,8 @@ pub(crate) async fn run(drain: Arc<DrainState>, anti_entropy: Arc<AntiEntropy>, 
     }
 }
 
-/// Whether a hint may be the only copy of its write. Otherwise this node has the write as a replica too, and hands it over
-/// with its partition. Waits for the disk.
+/// Whether a hint may be the only copy of its write. If not, this node also stores the write as a replica, and hands it
+/// over with its partition. Waits for the disk.
 pub(super) fn may_be_only_copy(store: &Store, view: &View, buckets: &Buckets, hint: &Hint) -> bool {
     let n = view.replication(hint.key.bucket(), buckets.first_n(hint.key.bucket()));
     if !view.replicas(hint.key.token(), n).contains(&view.this()) {
@@ -69,23 +76,23 @@ pub(super) fn may_be_only_copy(store: &Store, view: &View, buckets: &Buckets, hi
 }
 
 /// The handover of one drain.
-struct Job<'a> {
+struct HandoverJob<'a> {
     drain: &'a DrainState,
     number: DrainNumber,
     anti_entropy: &'a Arc<AntiEntropy>,
 }
 
-/// What a page of hints shows.
-enum HintsSeen {
-    /// One of them may be the only copy of a write, or they cannot be read.
-    Needed,
-    /// None of them is needed, and more follow after this row.
-    Spare(Bytes),
-    /// None of them is needed, and no more follow.
-    End,
+/// What a page of hints means for the handover.
+enum HintPageCheck {
+    /// A hint may be the only copy of a write, or the page cannot be read. The handover has to wait.
+    MustWait,
+    /// No hint on this page is an only copy. More hints follow after this row.
+    ContinueAfter(Bytes),
+    /// No hint on this page is an only copy, and it is the last page.
+    Done,
 }
 
-impl Job<'_> {
+impl HandoverJob<'_> {
     async fn hand_over(&self) {
         // Hints and late writes can go into this node's own partitions, so the partitions come last.
         self.await_hints().await;
@@ -104,6 +111,7 @@ impl Job<'_> {
 
     /// Waits until handoff has delivered the hints that may be the only copies of their writes.
     async fn await_hints(&self) {
+        // The targets are unknown for as long as some hints cannot be read.
         let targets = loop {
             if let Some(targets) = self.anti_entropy.store().hints().targets() {
                 break targets;
@@ -116,37 +124,39 @@ impl Job<'_> {
 
             let mut after = None;
             loop {
-                match self.read_hints(target, after.clone()).await {
-                    HintsSeen::Needed => sleep(RETRY_AFTER).await,
-                    HintsSeen::Spare(last) => after = Some(last),
-                    HintsSeen::End => break,
+                match self.check_hint_page(target, after.clone()).await {
+                    HintPageCheck::MustWait => sleep(RETRY_AFTER).await,
+                    HintPageCheck::ContinueAfter(last) => after = Some(last),
+                    HintPageCheck::Done => break,
                 }
             }
         }
     }
 
-    async fn read_hints(&self, target: NodeId, after: Option<Bytes>) -> HintsSeen {
+    async fn check_hint_page(&self, target: NodeId, after: Option<Bytes>) -> HintPageCheck {
         let anti_entropy = self.anti_entropy.clone();
 
-        let reading = spawn_blocking(move || {
+        let checking = spawn_blocking(move || {
             let store = anti_entropy.store();
-            let page = store.hints().page(target, after.as_deref(), PAGE_ROWS_MAX, PAGE_BYTES_MAX);
-            let (Ok(page), Some(view)) = (page, anti_entropy.view()) else { return HintsSeen::Needed };
+            let Ok(page) = store.hints().page(target, after.as_deref(), PAGE_ROWS_MAX, PAGE_BYTES_MAX) else {
+                return HintPageCheck::MustWait;
+            };
+            let Some(view) = anti_entropy.view() else { return HintPageCheck::MustWait };
 
             if page.hints.iter().any(|hint| may_be_only_copy(store, &view, &anti_entropy.buckets, hint)) {
-                return HintsSeen::Needed;
+                return HintPageCheck::MustWait;
             }
 
             match page.last {
-                Some(last) if !page.complete => HintsSeen::Spare(last),
-                _ => HintsSeen::End,
+                Some(last) if !page.complete => HintPageCheck::ContinueAfter(last),
+                _ => HintPageCheck::Done,
             }
         });
 
-        reading.await.unwrap_or(HintsSeen::Needed)
+        checking.await.unwrap_or(HintPageCheck::MustWait)
     }
 
-    /// Waits until `late_writes.rs` has moved them to their bucket.
+    /// Waits until `late_writes.rs` has moved all late writes of this node to their bucket.
     async fn await_late_writes(&self) {
         loop {
             let store = self.anti_entropy.store().clone();
@@ -160,7 +170,7 @@ impl Job<'_> {
         }
     }
 
-    /// Returns once each key range has another replica with everything that this node has of it.
+    /// Returns once each key range has another replica that has all of this node's data in that range.
     async fn copy_partitions(&self) {
         let mut copied = BTreeSet::new();
         let mut has_failed = false;
@@ -171,6 +181,7 @@ impl Job<'_> {
                 let mut left = self.shared_ranges(&view);
                 left.retain(|range| !copied.contains(range));
 
+                // After a failed attempt, `Refused` stays on display until a copy succeeds.
                 if !has_failed {
                     self.report(Handover::Partitions { left: partitions_in(&left) });
                 }
@@ -208,7 +219,8 @@ impl Job<'_> {
         ranges
     }
 
-    /// Copies those of the ranges that a peer stores too, until that fails. Moves each from `left` to `copied`.
+    /// Pushes to a peer the ranges in `left` that it stores too, and moves each of them from `left` to `copied`. Stops
+    /// at the first failure.
     async fn copy_to(
         &self,
         view: &Arc<View>,
@@ -218,11 +230,16 @@ impl Job<'_> {
     ) {
         let is_shared = |&(partition, n): &KeyRange| view.placement_of(partition, n).read_set().contains(&peer);
         let shared = Vec::from_iter(left.iter().copied().filter(is_shared));
-        let by_partition = Vec::from_iter(shared.chunk_by(|a, b| a.0 == b.0));
+
+        // A push covers whole partitions, so the ranges of one partition stay together.
+        let by_partition = Vec::from_iter(shared.chunk_by(|(one, _), (other, _)| one == other));
 
         for chunk in by_partition.chunks(PARTITIONS_MAX) {
             let partitions = chunk.iter().map(|ranges| ranges[0].0).collect();
-            if !self.anti_entropy.push(view, peer, partitions).await || !self.stays(peer).await {
+            if !self.anti_entropy.push(view, peer, partitions).await {
+                return;
+            }
+            if !self.will_keep_rows(peer).await {
                 return;
             }
 
@@ -234,21 +251,22 @@ impl Job<'_> {
         }
     }
 
-    /// Whether a peer that has just stored the rows will keep them.
+    /// Whether a peer that has just stored the rows will keep them. Without this check, rows could be lost:
     ///
     /// 1. n2 is drained, and finishes its own handover.
-    /// 2. n1 copies rows to n2, and is released too.
+    /// 2. n1 copies rows to n2, and is allowed to stop too.
     /// 3. Both disks are replaced, and the rows are gone.
     ///
     /// So a drained peer does not count. One that is drained later hands these rows over itself.
-    async fn stays(&self, peer: NodeId) -> bool {
-        let answer = self.anti_entropy.peers.send::<OverviewMessage>(peer, &Question::Report).await;
-        let report = answer.and_then(|answer| decode::<NodeReport>(&answer));
+    async fn will_keep_rows(&self, peer: NodeId) -> bool {
+        let response = self.anti_entropy.peers.send::<OverviewMessage>(peer, &Question::Report).await;
+        let report = response.and_then(|response| decode::<NodeReport>(&response));
 
         report.is_some_and(|report| !report.is_drained)
     }
 }
 
+/// The number of distinct partitions among the ranges.
 fn partitions_in(ranges: &BTreeSet<KeyRange>) -> u32 {
     BTreeSet::from_iter(ranges.iter().map(|(partition, _)| partition)).len() as u32
 }

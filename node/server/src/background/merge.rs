@@ -1,4 +1,8 @@
-//! Merges rows of another node into the local store, for a refill, for anti-entropy, and for partitions that move.
+//! Merges rows from another node into the local store, for anti-entropy, refills and partition transfers.
+//!
+//! A row arrives as a pair of its key in the storage engine and its encoded object. [`merge_rows`] queues the rows for
+//! the engine's writer in batches, and waits until each batch is written. The [`Sender`] determines which of the
+//! store's merge rules applies.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,72 +21,80 @@ use tokio::sync::oneshot;
 /// Maximum number of these merges in the writer's queue, which client requests use too.
 const MERGES_MAX: usize = 64;
 
-/// The origins of rows, by their keys in the engine.
+/// When each row last changed on its source, by its key in the engine. The change feed needs this (`origins.rs`).
 pub(crate) type Origins = HashMap<Bytes, Origin>;
 
-/// Who sends the rows.
+/// The role of the node that sends the rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Sender {
-    /// Another replica. What this node has seen replaced is dropped.
+    /// Another replica, in an ordinary repair. A version is dropped if this node knows that it has been replaced.
     Any,
     /// The replica from which this node copies the rows, because it lacks some.
     Source,
     /// A replica whose partition moves to this node.
     Predecessor(Arc<Origins>),
-    /// A member that the cluster has forgotten (G26). No leader can ask it, so its registers are taken as they are.
+    /// A member that the cluster has forgotten, because it joined only in a branch of the topology that lost (G26). No
+    /// leader can ask it for its registers, so they are taken as they are.
     Forgotten,
 }
 
 /// The result of merging rows.
 #[derive(Debug, Default)]
 pub(crate) struct MergedRows {
-    /// How many brought something new.
+    /// The number of rows that brought something new.
     pub(crate) changed: u64,
-    /// Keys of linearizable buckets that differ, with the counters that have arrived. Their leader decides what all replicas are
-    /// to have.
+    /// The keys of linearizable buckets that differ, each with the counter of the version that has arrived. They were
+    /// not merged, because only a key's leader may decide which version the replicas get.
     pub(crate) undecided: Vec<(Key, u64)>,
 }
 
-/// Merges the rows. `None` if a merge failed; others may have succeeded.
+/// Merges the rows. Returns `None` if a merge failed; others may have succeeded.
 pub(crate) async fn merge_rows(
     store: &Arc<Store>,
     rows: Vec<(Bytes, Bytes)>,
     sender: Sender,
     durability: Durability,
 ) -> Option<MergedRows> {
-    let mut all = MergedRows::default();
-    for some in rows.chunks(MERGES_MAX) {
-        let merged = merge_together(store.clone(), some.to_vec(), sender.clone(), durability).await?;
-        all.changed += merged.changed;
-        all.undecided.extend(merged.undecided);
+    let mut total = MergedRows::default();
+
+    for batch in rows.chunks(MERGES_MAX) {
+        let merged = merge_batch(store.clone(), batch.to_vec(), sender.clone(), durability).await?;
+        total.changed += merged.changed;
+        total.undecided.extend(merged.undecided);
     }
-    Some(all)
+
+    Some(total)
 }
 
-async fn merge_together(
+/// Queues all rows for the writer at once, and waits until they are written or one of them fails.
+async fn merge_batch(
     store: Arc<Store>,
     rows: Vec<(Bytes, Bytes)>,
     sender: Sender,
     durability: Durability,
 ) -> Option<MergedRows> {
-    let (all, merged) = oneshot::channel();
-    let counts = Arc::new(Countdown {
-        left: AtomicUsize::new(rows.len() + 1),
+    let (result_sender, result) = oneshot::channel();
+    let batch = Arc::new(MergeBatch {
+        // Queuing counts as one more part. Otherwise the last write could finish, and report the result, before its
+        // row has been added to `changed`.
+        parts_left: AtomicUsize::new(rows.len() + 1),
         changed: AtomicU64::new(0),
         undecided: Mutex::default(),
-        all: Mutex::new(Some(all)),
+        result_sender: Mutex::new(Some(result_sender)),
     });
-    // A merge reads the current object. Neither the control thread nor a worker may read tables.
-    let queued = spawn_blocking(move || {
+
+    // A merge reads the stored object, and neither the control thread nor a worker may wait for the disk.
+    let queuing = spawn_blocking(move || {
         store.prefetch(rows.iter().map(|(row, _)| row), RowPart::Whole);
 
         for (row, object) in rows {
-            counts.merge(&store, row, &object, &sender, durability);
+            batch.merge_row(&store, row, &object, &sender, durability);
         }
-        counts.count(true);
+        batch.finish_part(PartOutcome::Succeeded);
     });
-    queued.await.ok()?;
-    merged.await.ok().flatten()
+
+    queuing.await.ok()?;
+    result.await.ok().flatten()
 }
 
 /// The counter of a register's version, and 0 for any other object.
@@ -90,51 +102,79 @@ fn register_counter(envelope: &Bytes) -> u64 {
     Object::decode(envelope).map_or(0, |object| object.context.highest(ActorId::REGISTER))
 }
 
-/// Reports once: that all merges succeeded, or that one failed.
-struct Countdown {
-    left: AtomicUsize,
+/// Collects the results of a batch. It reports once: when all merges have succeeded, or as soon as one fails.
+struct MergeBatch {
+    /// One part for each unfinished row, and one until all rows are queued.
+    parts_left: AtomicUsize,
     changed: AtomicU64,
     undecided: Mutex<Vec<(Key, u64)>>,
-    all: Mutex<Option<oneshot::Sender<Option<MergedRows>>>>,
+    /// `None` once the result has been reported.
+    result_sender: Mutex<Option<oneshot::Sender<Option<MergedRows>>>>,
 }
 
-impl Countdown {
-    fn merge(self: &Arc<Self>, store: &Store, row: Bytes, object: &Bytes, sender: &Sender, durability: Durability) {
-        let one = self.clone();
-        let done = Box::new(move |result: Result<(), EngineError>| one.count(result.is_ok()));
-        let merge = |key: &Key| match sender {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PartOutcome {
+    Succeeded,
+    Failed,
+}
+
+impl MergeBatch {
+    fn merge_row(self: &Arc<Self>, store: &Store, row: Bytes, object: &Bytes, sender: &Sender, durability: Durability) {
+        let Ok(key) = Key::from_row(row) else {
+            self.finish_part(PartOutcome::Failed);
+            return;
+        };
+
+        // The store calls this if, and only if, it accepts the merge.
+        let batch = self.clone();
+        let done = Box::new(move |result: Result<(), EngineError>| match result {
+            Ok(()) => batch.finish_part(PartOutcome::Succeeded),
+            Err(_) => batch.finish_part(PartOutcome::Failed),
+        });
+
+        let outcome = match sender {
             Sender::Forgotten if register_counter(object) > 0 => {
-                store.merge_moved(key, object, Some(Origin::NEW), durability, done)
+                store.merge_moved(&key, object, Some(Origin::NEW), durability, done)
             }
-            Sender::Any | Sender::Forgotten => store.merge_repair(key, object, durability, done),
-            Sender::Source => store.merge_copy(key, object, durability, done),
+            Sender::Any | Sender::Forgotten => store.merge_repair(&key, object, durability, done),
+            Sender::Source => store.merge_copy(&key, object, durability, done),
             Sender::Predecessor(origins) => {
-                store.merge_moved(key, object, origins.get(key.row()).copied(), durability, done)
+                let origin = origins.get(key.row()).copied();
+                store.merge_moved(&key, object, origin, durability, done)
             }
         };
-        let Ok(key) = Key::from_row(row) else { return self.count(false) };
-        match merge(&key) {
+
+        match outcome {
             Ok(MergeOutcome::Queued) => {
                 self.changed.fetch_add(1, Ordering::AcqRel);
             }
             Ok(MergeOutcome::Pending | MergeOutcome::Unchanged) => {}
-            // If the object was not replaced, the copy that is under way brings it.
-            Err(StoreError::Late) => self.count(true),
+            // This node is still copying the partition, and cannot tell whether the object has been replaced. If it has
+            // not, the copy brings it.
+            Err(StoreError::Late) => self.finish_part(PartOutcome::Succeeded),
             Err(StoreError::Undecided) => {
                 self.undecided.lock().push((key, register_counter(object)));
-                self.count(true);
+                self.finish_part(PartOutcome::Succeeded);
             }
-            Err(_) => self.count(false),
+            Err(_) => self.finish_part(PartOutcome::Failed),
         }
     }
 
-    fn count(&self, succeeded: bool) {
-        let last = self.left.fetch_sub(1, Ordering::AcqRel) == 1;
-        if !succeeded || last {
-            let (changed, undecided) =
-                (self.changed.load(Ordering::Acquire), std::mem::take(&mut *self.undecided.lock()));
-            let merged = succeeded.then_some(MergedRows { changed, undecided });
-            let _ = self.all.lock().take().map(|all| all.send(merged));
+    fn finish_part(&self, outcome: PartOutcome) {
+        let was_last = self.parts_left.fetch_sub(1, Ordering::AcqRel) == 1;
+        if outcome == PartOutcome::Succeeded && !was_last {
+            return;
+        }
+
+        let changed = self.changed.load(Ordering::Acquire);
+        let undecided = std::mem::take(&mut *self.undecided.lock());
+        let result = match outcome {
+            PartOutcome::Succeeded => Some(MergedRows { changed, undecided }),
+            PartOutcome::Failed => None,
+        };
+
+        if let Some(result_sender) = self.result_sender.lock().take() {
+            let _ = result_sender.send(result);
         }
     }
 }

@@ -1,4 +1,8 @@
-//! Asks the source of a copy when its rows last changed, so that they keep their places among the kept changes
+//! Lets rows keep their positions in the change feed when their partition moves to another node.
+//!
+//! A row's *origin* says when it last changed on the node that it is copied from. Without it, the receiver would record
+//! the row as a new change, and clients that follow the feed would get the key again. So for each page of a transfer,
+//! the receiver calls [`fetch`], and the source responds with [`answer`]
 //! (docs/decisions/0092-changes-that-are-kept.md).
 
 use bytes::Bytes;
@@ -13,41 +17,62 @@ use crate::catalogue::buckets::Buckets;
 use crate::control::messages::OriginsMessage;
 use crate::control::{PeerControl, RawPayload, encode};
 
-/// The maximum number of keys in one question.
+/// The maximum number of keys in one request.
 const KEYS_MAX: usize = 4_096;
-/// How often a question is asked. Without an answer, followers may get the keys again.
+/// How often a request is tried. If all attempts fail, the feed's followers may get the keys again.
 const ATTEMPTS_MAX: usize = 3;
 
-/// Finds the origins of the rows of buckets that keep their changes. Costs nothing if there are none.
-pub(super) async fn of(
+/// Finds the origins of the rows whose buckets have a change feed. Sends nothing if there are no such rows.
+pub(super) async fn fetch(
     rows: &[(Bytes, Bytes)],
     source: NodeId,
     view: &View,
     buckets: &Buckets,
     peers: &PeerControl,
 ) -> Origins {
-    let (mut origins, mut moved) = (Origins::new(), Vec::new());
-    for key in rows.iter().filter_map(|(row, _)| Key::from_row(row.clone()).ok()) {
+    let mut origins = Origins::new();
+    let mut moved_rows = Vec::new();
+
+    for (row, _) in rows {
+        let Ok(key) = Key::from_row(row.clone()) else { continue };
         let bucket = buckets.get(key.bucket());
-        let replicas = || view.replicas(key.token(), view.replication(key.bucket(), bucket.first_n()));
-        match bucket.keep_changes {
-            None => {}
-            // A replica that stays gets only what it had missed, and a follower may have missed that with it.
-            Some(_) if replicas().contains(&view.this()) => _ = origins.insert(key.row().clone(), Origin::NEW),
-            Some(_) => moved.push(key.row().clone()),
+        if bucket.keep_changes.is_none() {
+            continue;
+        }
+
+        let n = view.replication(key.bucket(), bucket.first_n());
+        if view.replicas(key.token(), n).contains(&view.this()) {
+            // A node that is already a replica of the key receives only a write that it had missed. A follower of its
+            // feed may have missed that write too, so the row counts as a new change.
+            origins.insert(key.row().clone(), Origin::NEW);
+        } else {
+            moved_rows.push(key.row().clone());
         }
     }
-    if view.cluster_version() >= ClusterVersion::ORIGINS && !mutant("moves rows without their origins") {
-        for some in moved.chunks(KEYS_MAX) {
-            let answer = ask(peers, source, some).await;
-            origins.extend(some.iter().zip(answer).filter_map(|(row, origin)| Some((row.clone(), origin?))));
+
+    if view.cluster_version() < ClusterVersion::ORIGINS {
+        return origins;
+    }
+    if mutant("moves rows without their origins") {
+        return origins;
+    }
+
+    for chunk in moved_rows.chunks(KEYS_MAX) {
+        let response = request_origins(peers, source, chunk).await;
+        for (row, origin) in chunk.iter().zip(response) {
+            if let Some(origin) = origin {
+                origins.insert(row.clone(), origin);
+            }
         }
     }
+
     origins
 }
 
-async fn ask(peers: &PeerControl, source: NodeId, rows: &[Bytes]) -> Vec<Option<Origin>> {
+/// Returns one entry for each row, in the same order, or no entries if the source does not respond.
+async fn request_origins(peers: &PeerControl, source: NodeId, rows: &[Bytes]) -> Vec<Option<Origin>> {
     let request = RawPayload::from(encode(&rows));
+
     for _ in 0..ATTEMPTS_MAX {
         if let Some(origins) = peers.send::<OriginsMessage>(source, &request).await
             && origins.len() == rows.len()
@@ -56,12 +81,17 @@ async fn ask(peers: &PeerControl, source: NodeId, rows: &[Bytes]) -> Vec<Option<
             return origins;
         }
     }
+
     Vec::new()
 }
 
-/// Answers the question of a receiver. `None` if it is not understood. Waits for the disk.
-pub(crate) fn answer(store: &Store, question: &[u8]) -> Option<Vec<Option<Origin>>> {
-    let rows = postcard::from_bytes::<Vec<Bytes>>(question).ok().filter(|rows| rows.len() <= KEYS_MAX)?;
+/// Responds to a receiver's request. Returns `None` if the request is malformed. Waits for the disk.
+pub(crate) fn answer(store: &Store, request: &[u8]) -> Option<Vec<Option<Origin>>> {
+    let rows = postcard::from_bytes::<Vec<Bytes>>(request).ok()?;
+    if rows.len() > KEYS_MAX {
+        return None;
+    }
+
     let keys = rows.into_iter().map(Key::from_row).collect::<Result<Vec<_>, _>>().ok()?;
     Some(store.change_feed().origins(&keys))
 }

@@ -1,5 +1,9 @@
-//! The pace of background work: repairs, refills, transfers, backups and the scrub. `antientropy/src/throttle.rs` decides
-//! how long the pause between two pages is.
+//! Slows background work down while it would delay clients.
+//!
+//! Repairs, refills, transfers, backups and the scrub all work in *pages* of rows, and call the node's one [`Pace`]
+//! before each page. The [`Throttle`] (`antientropy/src/throttle.rs`) computes the length of that pause from the
+//! latency of client requests. If the page comes from another node, that node's responses say which pause it wants for
+//! its own clients. That is the `peers_pause` of the methods here, and the longer of the two pauses applies.
 
 use std::time::Duration;
 
@@ -10,12 +14,14 @@ use tokio::time::sleep;
 /// Held during the pause before a page.
 type PauseLock = tokio::sync::Mutex<()>;
 
-/// Lets the pages that this node asks for take turns. If they paused side by side, they would arrive at the same moment,
-/// and clients would wait for all of them.
+/// Makes the jobs of this node pause one after another. If they paused side by side, their pages would arrive at the
+/// same moment, and clients would wait for all of them.
 pub(crate) struct Pace {
     throttle: Mutex<Throttle>,
+    /// The queue for the pages of partition transfers.
     copies: PauseLock,
-    /// Other work has turns of its own, or each of its pages would wait for those of all partitions that are copied.
+    /// The queue for all other work. With a single queue, each of its pages would wait for a page of every partition
+    /// that is being copied.
     others: PauseLock,
 }
 
@@ -28,12 +34,12 @@ impl Pace {
         }
     }
 
-    /// See [`Throttle::observe`].
+    /// Passes the latency histogram of client requests to the throttle. See [`Throttle::observe`].
     pub(crate) fn observe(&self, bounds: &[Duration], counts: &[u64]) {
         self.throttle.lock().observe(bounds, counts);
     }
 
-    /// Tells the throttle that rows of a partition that changes hands are copied or removed.
+    /// Tells the throttle that a partition transfer is copying or removing rows.
     pub(crate) fn note_transfer(&self) {
         self.throttle.lock().note_transfer();
     }
@@ -49,7 +55,7 @@ impl Pace {
         !throttle.has_clients() && throttle.pause_with(peers_pause).is_zero()
     }
 
-    /// Waits before a page of a partition that changes hands, as long as this node and the source want.
+    /// Waits before a page of a partition transfer, for as long as this node and the source want.
     pub(crate) async fn before_copy(&self, peers_pause: Duration) {
         wait(&self.copies, || self.throttle.lock().copy_pause_with(peers_pause)).await;
     }
@@ -60,11 +66,15 @@ impl Pace {
     }
 }
 
-async fn wait(turn: &PauseLock, pause: impl Fn() -> Duration) {
-    if !pause().is_zero() {
-        let _turn = turn.lock().await;
-        sleep(pause()).await;
+/// Waits for a turn in the queue, and then pauses. Work that needs no pause skips the queue.
+async fn wait(queue: &PauseLock, pause: impl Fn() -> Duration) {
+    if pause().is_zero() {
+        return;
     }
+
+    // The pause is read again, because it may have changed during the wait.
+    let _turn = queue.lock().await;
+    sleep(pause()).await;
 }
 
 #[cfg(test)]

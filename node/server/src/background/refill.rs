@@ -1,12 +1,20 @@
-//! Drives a refill (docs/decisions/0005-refill-before-voting.md): rounds of anti-entropy with the other replicas.
+//! Refills a disk that may have lost acknowledged writes (docs/decisions/0005-refill-before-voting.md).
+//!
+//! The store marks the affected partitions as *untrusted*, and their reads do not count towards a quorum. A partition
+//! is trusted again after a round of anti-entropy with each of its other replicas, called its *sources*. While the
+//! sources in another region are away, it can be trusted *partly*: for the buckets whose N is so small that they have
+//! no replica there (A1).
+//!
+//! `lifecycle/join.rs` calls [`run`]. The state machine [`Refill`] chooses the rounds, and says when to trust.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rondo_antientropy::Refill;
 use rondo_antientropy::refill::NextStep;
 use rondo_host::spawn_blocking;
-use rondo_ring::{Epoch, NodeId, PartitionId};
+use rondo_ring::{Epoch, NodeId, PartitionId, ReplicationFactor};
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::{DirectoryError, PartitionSyncStatus, Store};
 use tokio::task::JoinSet;
@@ -15,83 +23,97 @@ use crate::background::anti_entropy::AntiEntropy;
 use crate::catalogue::gaps::Loss;
 use crate::time::Clock;
 
-/// Pause before a partition is refilled again. That is needed if it has lost something meanwhile, or if an engine that
-/// was moved aside has yet to be read.
+/// The pause before a partition is refilled again. That is needed if it has lost more data meanwhile, or if a damaged
+/// storage engine that was moved aside has not been read yet.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// For each partition, the sources that have lost writes too.
 type IncompleteSources = BTreeMap<PartitionId, BTreeSet<NodeId>>;
 
-/// Refills until every partition is trusted. Returns how many were not.
+/// A round that has ended.
+struct EndedRound {
+    source: NodeId,
+    partitions: Vec<PartitionId>,
+    /// How complete the source's own data is. `None` if the round failed.
+    source_status: Option<PartitionSyncStatus>,
+}
+
+/// Refills until every partition is trusted. Returns how many were untrusted at the start.
 pub(crate) async fn run(
     store: &Arc<Store>,
     anti_entropy: &Arc<AntiEntropy>,
     clock: Clock,
 ) -> Result<usize, DirectoryError> {
     let partitions = store.recovery().untrusted().len();
-    if partitions == 0 || mutant("never refills") {
+    if partitions == 0 {
         return Ok(0);
     }
+    if mutant("never refills") {
+        return Ok(0);
+    }
+
     tracing::warn!(partitions, "this disk may have lost acknowledged writes; refilling it from the other replicas");
     loop {
-        pass(store, anti_entropy, clock).await?;
+        refill_once(store, anti_entropy, clock).await?;
         if store.recovery().untrusted().is_empty() {
-            tracing::info!(partitions, "refilled");
-            (0..partitions).for_each(|_| reached("partitions refilled"));
-            return Ok(partitions);
+            break;
         }
         tokio::time::sleep(RETRY_AFTER).await;
     }
+
+    tracing::info!(partitions, "refilled");
+    for _ in 0..partitions {
+        reached("partitions refilled");
+    }
+    Ok(partitions)
 }
 
-/// Refills what is untrusted. Dropping it ends its rounds; the rows they have merged stay.
-async fn pass(store: &Arc<Store>, anti_entropy: &Arc<AntiEntropy>, clock: Clock) -> Result<(), DirectoryError> {
+/// Runs one [`Refill`] until it ends. Dropping this future ends its rounds, but the rows that they have merged stay.
+async fn refill_once(store: &Arc<Store>, anti_entropy: &Arc<AntiEntropy>, clock: Clock) -> Result<(), DirectoryError> {
     let Some(mut refill) = anti_entropy.pending_refill() else { return Ok(()) };
-    let (mut rounds, mut known) = (JoinSet::new(), Epoch(0));
-    let (mut taken_up, mut incomplete) = (clock.now(), IncompleteSources::new());
+    let mut rounds = JoinSet::new();
+    let mut followed_epoch = Epoch(0);
+    let mut store_checked_at = clock.now();
+    let mut incomplete = IncompleteSources::new();
+
     loop {
         if anti_entropy.may_have_forked() {
             reached("refills that waited for one topology");
             return Ok(());
         }
-        if let Some(view) = anti_entropy.view().filter(|_| clock.now() >= taken_up + RETRY_AFTER)
-            && !mutant("awaits earlier refills")
+
+        // Partitions that become untrusted meanwhile join this refill, so that they need not wait until it ends.
+        let awaits_earlier_refills = mutant("awaits earlier refills");
+        if let Some(view) = anti_entropy.view()
+            && clock.now() >= store_checked_at + RETRY_AFTER
+            && !awaits_earlier_refills
         {
-            taken_up = clock.now();
+            store_checked_at = clock.now();
             refill.follow_store(&store.recovery().partly_trusted());
             refill.take_up(store.recovery().untrusted(), &view, anti_entropy.n_max());
         }
-        anti_entropy.follow(&mut refill, &mut known);
+        anti_entropy.follow_topology(&mut refill, &mut followed_epoch);
+
         match refill.next(clock.now()) {
             NextStep::Round(source, partitions) => {
-                let anti_entropy = anti_entropy.clone();
-                rounds.spawn(rondo_host::task(async move {
-                    let reported = anti_entropy.refill_from(source, partitions.clone()).await;
-                    (source, partitions, reported)
-                }));
+                rounds.spawn(rondo_host::task(run_round(anti_entropy.clone(), source, partitions)));
             }
-            NextStep::Trust(partitions, others) => {
-                note_losses(store, anti_entropy, (&partitions, u8::MAX), &incomplete).await;
+            NextStep::Trust(partitions, worst_source_status) => {
+                note_feed_gaps(store, anti_entropy, &partitions, u8::MAX, &incomplete).await;
                 incomplete.retain(|partition, _| !partitions.contains(partition));
-                trust(store, anti_entropy.begin_rounds(&partitions, anti_entropy.n_max()).await, others).await?;
+                trust(store, anti_entropy, &partitions, worst_source_status).await?;
             }
             NextStep::TrustPartly(partitions, n) => {
-                note_losses(store, anti_entropy, (&partitions, n.get()), &incomplete).await;
-                let (trusting, ready) = (store.clone(), anti_entropy.begin_rounds(&partitions, n).await);
-                // It waits for a change of the trust that is being written.
-                let trusted = spawn_blocking(move || trusting.recovery().trust_partly(&ready, n)).await;
-                trusted.expect("invariant: the store does not panic and is not cancelled");
+                note_feed_gaps(store, anti_entropy, &partitions, n.get(), &incomplete).await;
+                trust_partly(store, anti_entropy, &partitions, n).await;
                 refill.follow_store(&store.recovery().partly_trusted());
                 reached("partitions trusted in part");
             }
             NextStep::Wait(until) => tokio::select! {
                 biased;
                 Some(ended) = rounds.join_next() => {
-                    let (source, partitions, reported) = ended.expect("invariant: a round runs to its end");
-                    if reported.is_some_and(|status| status != PartitionSyncStatus::Complete) {
-                        partitions.iter().for_each(|it| _ = incomplete.entry(*it).or_default().insert(source));
-                    }
-                    refill.on_round_ended(source, &partitions, reported, clock.now());
+                    let round = ended.expect("invariant: a round runs to its end");
+                    on_round_ended(round, &mut refill, &mut incomplete, clock);
                 }
                 () = tokio::time::sleep_until(clock.instant(until)) => {}
             },
@@ -100,32 +122,83 @@ async fn pass(store: &Arc<Store>, anti_entropy: &Arc<AntiEntropy>, clock: Clock)
     }
 }
 
-/// Notes the gaps in the kept changes of the buckets with up to `n` replicas. That comes before their reads count again, because
-/// these may show an earlier state then.
-async fn note_losses(
-    store: &Arc<Store>,
-    anti_entropy: &AntiEntropy,
-    (partitions, n): (&[PartitionId], u8),
-    incomplete: &IncompleteSources,
-) {
-    let (Some(view), trusted) = (anti_entropy.view(), store.recovery().partly_trusted()) else { return };
-    let losses = Vec::from_iter(partitions.iter().map(|partition| Loss {
-        partition: *partition,
-        disks: incomplete.get(partition).into_iter().flatten().copied().chain([view.this()]).collect(),
-        replicas: trusted.get(partition).map_or(1, |noted| usize::from(*noted) + 1)..=usize::from(n),
-    }));
-    let (store, buckets) = (store.clone(), anti_entropy.buckets.clone());
-    let noted = spawn_blocking(move || buckets.note_losses(view.topology(), &losses, &store));
-    noted.await.expect("invariant: the store does not panic and is not cancelled");
+async fn run_round(anti_entropy: Arc<AntiEntropy>, source: NodeId, partitions: Vec<PartitionId>) -> EndedRound {
+    let source_status = anti_entropy.refill_from(source, partitions.clone()).await;
+    EndedRound { source, partitions, source_status }
 }
 
-/// Marks partitions as trusted, durably, without blocking the control thread.
+fn on_round_ended(round: EndedRound, refill: &mut Refill, incomplete: &mut IncompleteSources, clock: Clock) {
+    let EndedRound { source, partitions, source_status } = round;
+
+    let source_has_lost_writes = source_status.is_some_and(|status| status != PartitionSyncStatus::Complete);
+    if source_has_lost_writes {
+        for &partition in &partitions {
+            incomplete.entry(partition).or_default().insert(source);
+        }
+    }
+
+    refill.on_round_ended(source, &partitions, source_status, clock.now());
+}
+
+/// Records a gap in the change feed of each bucket, with an N of up to `n_max`, in which too many replicas have lost
+/// writes together. This must come before the partitions are trusted, because their reads may then show an earlier
+/// state than the feed has delivered.
+async fn note_feed_gaps(
+    store: &Arc<Store>,
+    anti_entropy: &AntiEntropy,
+    partitions: &[PartitionId],
+    n_max: u8,
+    incomplete: &IncompleteSources,
+) {
+    let Some(view) = anti_entropy.view() else { return };
+    let partly_trusted = store.recovery().partly_trusted();
+
+    let mut losses = Vec::new();
+    for &partition in partitions {
+        let mut disks = Vec::new();
+        if let Some(sources) = incomplete.get(&partition) {
+            disks.extend(sources);
+        }
+        disks.push(view.this());
+
+        // The buckets for which the partition is already trusted were evaluated at that time.
+        let n_trusted = partly_trusted.get(&partition).copied().unwrap_or(0);
+        let replicas = usize::from(n_trusted) + 1..=usize::from(n_max);
+
+        losses.push(Loss { partition, disks, replicas });
+    }
+
+    let store = store.clone();
+    let buckets = anti_entropy.buckets.clone();
+    let noting = spawn_blocking(move || buckets.note_losses(view.topology(), &losses, &store));
+    noting.await.expect("invariant: the store does not panic and is not cancelled");
+}
+
+/// Durably marks refilled partitions as trusted. Those whose linearizable buckets cannot elect a leader stay untrusted.
 async fn trust(
     store: &Arc<Store>,
-    partitions: Vec<PartitionId>,
-    others: PartitionSyncStatus,
+    anti_entropy: &AntiEntropy,
+    partitions: &[PartitionId],
+    worst_source_status: PartitionSyncStatus,
 ) -> Result<(), DirectoryError> {
+    let ready = anti_entropy.elect_after_refill(partitions, anti_entropy.n_max()).await;
+
     let store = store.clone();
-    let trusted = spawn_blocking(move || store.recovery().trust(&partitions, others));
-    trusted.await.expect("invariant: the store does not panic and is not cancelled")
+    let trusting = spawn_blocking(move || store.recovery().trust(&ready, worst_source_status));
+    trusting.await.expect("invariant: the store does not panic and is not cancelled")
+}
+
+/// Like [`trust`], but only for the buckets with an N of up to `n`.
+async fn trust_partly(
+    store: &Arc<Store>,
+    anti_entropy: &AntiEntropy,
+    partitions: &[PartitionId],
+    n: ReplicationFactor,
+) {
+    let ready = anti_entropy.elect_after_refill(partitions, n).await;
+
+    // This blocks while another change to the trusted partitions is being written to disk.
+    let store = store.clone();
+    let trusting = spawn_blocking(move || store.recovery().trust_partly(&ready, n));
+    trusting.await.expect("invariant: the store does not panic and is not cancelled");
 }

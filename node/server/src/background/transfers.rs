@@ -1,11 +1,17 @@
-//! Carries out the transfers of partitions that change hands. `antientropy/src/transfer.rs` decides what is due.
+//! Moves the data of partitions whose replicas change: copies the partitions that this node gains, and offers and then
+//! removes those that it loses.
+//!
+//! The state machine in `antientropy/src/transfer.rs` decides what is due. It lives in the [`TransferTable`], because
+//! the installation of a topology consults it too. [`TransferDriver::run`] asks it for each [`Step`], and starts a task
+//! that carries the step out. The copy of a partition, or its offer to a current replica, is an [`Exchange`]: a smaller
+//! state machine for one partition and one peer.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_antientropy::transfer::{Action, Event, Exchange, Step};
-use rondo_antientropy::{Answer, Question};
+use rondo_antientropy::{Answer, Pair, Question};
 use rondo_host::spawn_blocking;
 use rondo_ring::topology::ForeignBuckets;
 use rondo_ring::{Epoch, NodeId, PartitionId};
@@ -29,7 +35,7 @@ const REMOVAL_PAUSE: Duration = Duration::from_millis(2);
 /// Pause after the removal of rows has failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// What the transfers need to be carried out.
+/// Carries out the transfers of this node. Each of its tasks has a clone.
 #[derive(Clone)]
 pub(crate) struct TransferDriver {
     pub(crate) table: Arc<TransferTable>,
@@ -42,84 +48,113 @@ pub(crate) struct TransferDriver {
 impl TransferDriver {
     /// Carries out transfers for as long as the process lives.
     pub(crate) async fn run(self) {
-        let (mut installed, mut next_check) = (Epoch(0), Duration::ZERO);
+        let mut updated_for = Epoch(0);
+        let mut next_update_at = Duration::ZERO;
+
         loop {
             let now = self.table.clock.now();
             let published = self.membership.now().clone();
-            let view = published.view.as_ref().filter(|view| view.topology().epoch() == published.installed);
-            let view = view.filter(|_| !published.is_given_up);
-            if let Some(view) = view.filter(|_| published.installed != installed || now >= next_check) {
-                (installed, next_check) = (published.installed, now + CHECK_INTERVAL);
+
+            // The state machine needs the view of the installed topology, and the published view can be ahead of it.
+            let installed_view = published.view.as_ref().filter(|view| view.topology().epoch() == published.installed);
+            let is_update_due = published.installed != updated_for || now >= next_update_at;
+
+            // If the cluster has gone on without this node's data, its rows may have been deleted since, and stay here.
+            if let Some(view) = installed_view
+                && is_update_due
+                && !published.is_given_up
+            {
+                updated_for = published.installed;
+                next_update_at = now + CHECK_INTERVAL;
                 self.table.step(|machine| machine.update(&self.table.store, view, self.buckets.n_max()));
             }
-            loop {
-                let step = self.table.machine.lock().next(now);
-                match step {
-                    Some(Step::Remove(partition)) => {
-                        drop(rondo_host::spawn(self.worker.work(self.clone().remove(partition, None))))
-                    }
-                    Some(Step::Shed(partition, buckets)) => {
-                        drop(rondo_host::spawn(self.worker.work(self.clone().remove(partition, Some(buckets)))))
-                    }
-                    Some(Step::Distrust(copies)) => {
-                        drop(rondo_host::spawn(self.worker.work(self.clone().distrust(copies))))
-                    }
-                    Some(Step::Run(exchange)) => {
-                        drop(rondo_host::spawn(self.worker.work(self.clone().exchange(exchange))))
-                    }
-                    None => break,
-                }
-            }
+
+            self.start_due_steps(now);
             let _ = tokio::time::timeout(CHECK_INTERVAL, self.table.work.notified()).await;
         }
     }
 
-    /// Leaves the rest of these copies to a refill.
+    fn start_due_steps(&self, now: Duration) {
+        loop {
+            let Some(step) = self.table.machine.lock().next(now) else { return };
+
+            let driver = self.clone();
+            match step {
+                Step::Remove(partition) => self.spawn(driver.remove(partition, None)),
+                Step::Shed(partition, buckets) => self.spawn(driver.remove(partition, Some(buckets))),
+                Step::Distrust(copies) => self.spawn(driver.distrust(copies)),
+                Step::Run(exchange) => self.spawn(driver.run_exchange(exchange)),
+            }
+        }
+    }
+
+    fn spawn(&self, job: impl Future<Output = ()> + Send + 'static) {
+        rondo_host::spawn(self.worker.work(job));
+    }
+
+    /// Records on disk that these partitions need a refill, and retries until that succeeds. Their copies have skipped
+    /// sources in another region that did not respond, and the refill fetches the rest later (A8).
     async fn distrust(self, copies: Vec<(PartitionId, Epoch)>) {
-        while !mutant("trusts half a copy") {
-            let (store, partitions) = (self.table.store.clone(), Vec::from_iter(copies.iter().map(|copy| copy.0)));
-            let noted = spawn_blocking(move || store.recovery().distrust(&partitions)).await;
-            let Err(error) = noted.expect("invariant: the store does not panic and is not cancelled") else { break };
-            tracing::warn!(%error, "could not record that partitions need a refill");
+        loop {
+            if mutant("trusts half a copy") {
+                break;
+            }
+
+            let store = self.table.store.clone();
+            let partitions = Vec::from_iter(copies.iter().map(|&(partition, _)| partition));
+            let recorded = spawn_blocking(move || store.recovery().distrust(&partitions)).await;
+
+            match recorded.expect("invariant: the store does not panic and is not cancelled") {
+                Ok(_) => break,
+                Err(error) => tracing::warn!(%error, "could not record that partitions need a refill"),
+            }
             self.worker.failed("partitions could not be marked for a refill");
             tokio::time::sleep(RETRY_PAUSE).await;
         }
+
         self.table.machine.lock().on_distrusted(&copies);
         reached("copies without a later region");
     }
 
-    /// Removes the rows of these buckets, or of all.
+    /// Removes the rows of a partition, and retries until that succeeds. If `buckets` is given, it removes (*sheds*)
+    /// only the rows of those buckets, for which this node is not a replica.
     async fn remove(self, partition: PartitionId, buckets: Option<ForeignBuckets>) {
         let properties = self.buckets.clone();
-        let buckets = buckets.map(|foreign| -> BucketFilter {
+        let filter = buckets.map(|foreign| -> BucketFilter {
             Arc::new(move |bucket| foreign.contains(bucket, properties.get(bucket).first_n()))
         });
-        while !mutant(if buckets.is_some() { "never sheds" } else { "never removes" }) {
-            match self
-                .remove_rows(partition, self.table.store.partitions().remove_rows(partition, buckets.clone()))
-                .await
-            {
+
+        loop {
+            if mutant(if filter.is_some() { "never sheds" } else { "never removes" }) {
+                break;
+            }
+
+            let removal = self.table.store.partitions().remove_rows(partition, filter.clone());
+            match self.run_removal(partition, removal).await {
                 Ok(()) => break,
                 Err(error) => tracing::warn!(%error, partition = partition.0, "a partition could not be removed"),
             }
             self.worker.failed("a partition could not be removed");
             tokio::time::sleep(RETRY_PAUSE).await;
         }
+
         self.table.machine.lock().on_removed(partition);
         self.table.removed.notify_one();
         reached("partitions removed");
         self.table.wake();
     }
 
-    /// Removes the rows page by page. Waits for the disk, and pauses for the clients.
-    async fn remove_rows(&self, partition: PartitionId, mut removal: PartitionRemoval) -> Result<(), StoreError> {
+    /// Removes the rows page by page, on a blocking thread, with pauses that protect the clients.
+    async fn run_removal(&self, partition: PartitionId, mut removal: PartitionRemoval) -> Result<(), StoreError> {
         loop {
             let advanced = spawn_blocking(move || removal.advance().map(|step| (step, removal))).await;
             let step;
             (step, removal) = advanced.expect("invariant: the store does not panic and is not cancelled")?;
+
             match step {
                 Rebuild::Finished => return Ok(()),
                 Rebuild::Waiting => tokio::time::sleep(REMOVAL_PAUSE).await,
+                // The next topology cannot be installed until these rows are gone, so there is no pause.
                 Rebuild::Advanced if self.table.machine.lock().holds_up_installation(partition) => {}
                 Rebuild::Advanced => {
                     self.anti_entropy.pace.note_transfer();
@@ -129,22 +164,31 @@ impl TransferDriver {
         }
     }
 
-    async fn exchange(self, mut exchange: Box<Exchange>) {
-        let (peer, (partition, since)) = (exchange.peer(), exchange.subject());
-        let (mut event, mut peers_pause) = (Event::Continue, Duration::ZERO);
+    /// Runs an exchange until it ends. Each of its steps returns an action, whose result is the next step's event.
+    async fn run_exchange(self, mut exchange: Box<Exchange>) {
+        let peer = exchange.peer();
+        let (partition, since) = exchange.subject();
+        let mut event = Event::Continue;
+        let mut peers_pause = Duration::ZERO;
+
         loop {
             let Some(view) = self.membership.now().view.clone() else { return };
-            let step = move |pair: &rondo_antientropy::Pair<'_>| {
+
+            // A step reads the disk, so the exchange moves to a blocking thread and back.
+            let step = move |pair: &Pair<'_>| {
                 let action = exchange.step(event, pair);
                 (exchange, action)
             };
             let action;
             (exchange, action) = self.anti_entropy.on_disk(&view, peer, step).await;
             self.table.step(|machine| machine.on_step(&mut exchange, self.table.clock.now()));
+
             event = match action {
+                // The next page is fetched while the last one is merged.
                 Action::Move { question, rows } => {
                     let asking = self.ask(peer, partition, question, &mut peers_pause);
-                    let (answer, merged) = tokio::join!(asking, self.merge(peer, partition, since, rows));
+                    let merging = self.merge(peer, partition, since, rows);
+                    let (answer, merged) = tokio::join!(asking, merging);
                     Event::Moved { answer, merged }
                 }
                 Action::Sync => Event::Synced(self.sync().await),
@@ -155,10 +199,12 @@ impl TransferDriver {
                 Action::Finish => break,
             };
         }
+
         self.table.wake();
     }
 
-    /// Asks the other node, if there is a question. Waits before it as long as both nodes want.
+    /// Sends the request, if there is one, after the pause that both nodes want. `peers_pause` is the pause that the
+    /// peer asked for in its last response, and is updated from this one.
     async fn ask(
         &self,
         peer: NodeId,
@@ -166,58 +212,92 @@ impl TransferDriver {
         question: Option<Question>,
         peers_pause: &mut Duration,
     ) -> Option<Answer> {
-        let (question, view) = (question?, self.membership.now().view.clone()?);
-        // The pause protects the latency of clients. That is no help to those whose requests fail until the copy is done.
+        let question = question?;
+        let view = self.membership.now().view.clone()?;
+
+        // The pause protects the latency of clients. It is no help while the partition lacks a majority of its
+        // replicas, because their requests then fail until the copy is done.
         let is_urgent = || self.buckets.in_force().into_iter().any(|n| view.topology().lacks_majority(partition, n));
         if question.is_bulk() && !is_urgent() {
             self.anti_entropy.pace.before_copy(*peers_pause).await;
         }
-        let larger = question.enlarged().filter(|_| !view.is_far(peer) && self.anti_entropy.pace.is_free(*peers_pause));
-        let mut answered = None;
-        if let Some(larger) = larger {
-            answered = self.anti_entropy.ask(peer, &larger).await.filter(|(answer, _)| *answer != Answer::Refused);
+
+        // If no clients would notice, ask a nearby peer for a larger page. That can fail, because the peer may have
+        // clients after all, or because the page is too large for a message. The normal request follows then.
+        if let Some(larger_question) = question.enlarged()
+            && !view.is_far(peer)
+            && self.anti_entropy.pace.is_free(*peers_pause)
+        {
+            match self.anti_entropy.ask(peer, &larger_question).await {
+                None | Some((Answer::Refused, _)) => {}
+                Some((answer, pause)) => {
+                    *peers_pause = pause;
+                    return Some(answer);
+                }
+            }
         }
-        // The source may have clients. Or the larger page is too large for a message.
-        let (answer, pause) = match answered {
-            Some(answered) => answered,
-            None => self.anti_entropy.ask(peer, &question).await?,
-        };
+
+        let (answer, pause) = self.anti_entropy.ask(peer, &question).await?;
         *peers_pause = pause;
         Some(answer)
     }
 
+    /// Merges a page of the copy that began in the topology `since`. Returns whether it succeeded. The rows are durable
+    /// only after [`sync`](Self::sync).
     async fn merge(&self, source: NodeId, partition: PartitionId, since: Epoch, rows: Vec<(Bytes, Bytes)>) -> bool {
-        if rows.is_empty() || mutant("copies nothing") {
+        if rows.is_empty() {
+            return true;
+        }
+        if mutant("copies nothing") {
             return true;
         }
         tell(|| rows.clone());
+
         let Some(view) = self.anti_entropy.view() else { return false };
-        let origins = origins::of(&rows, source, &view, &self.buckets, &self.anti_entropy.peers).await;
-        self.table.until(|it| it.has_turn(partition) || !it.receives(partition, since)).await;
+        let origins = origins::fetch(&rows, source, &view, &self.buckets, &self.anti_entropy.peers).await;
+
+        // Partitions take turns, so that the engine gets the rows in key order and need not sort them.
+        self.table.until(|machine| machine.has_turn(partition) || !machine.receives(partition, since)).await;
+
+        // If the copy was called off during the wait, these rows may have been deleted since (A7).
         if !self.table.machine.lock().receives(partition, since) {
             return false;
         }
+
         let sender = Sender::Predecessor(Arc::new(origins));
         let Some(merged) = merge::merge_rows(&self.table.store, rows, sender, Durability::Interval).await else {
             return false;
         };
-        // A wiped disk returns as a new member, so its keys arrive here. An ordinary join repairs nothing.
+
+        // A node with a wiped disk returns as a new member and gets its keys by a transfer, so a transfer that replaces
+        // a lost replica counts as a repair. An ordinary join does not.
         if view.topology().has_lost_replica(partition, self.buckets.n_max()) {
             self.anti_entropy.count_repaired(merged.changed);
         }
+
         true
     }
 
+    /// Makes the merged rows durable, once a copy is complete. Returns whether it succeeded.
     async fn sync(&self) -> bool {
-        // Another partition can begin.
+        // The copy of another partition can begin meanwhile.
         self.table.wake();
-        let elapsed = Duration::from_nanos((self.table.clock.now().as_nanos() % SYNC_INTERVAL.as_nanos()) as u64);
-        let quiet = self.table.quiet.notified();
+
+        // While more rows are coming, wait for the next multiple of `SYNC_INTERVAL`, or until they stop. All copies
+        // that complete in one interval then share a sync.
+        let nanos_into_interval = self.table.clock.now().as_nanos() % SYNC_INTERVAL.as_nanos();
+        let rest_of_interval = SYNC_INTERVAL - Duration::from_nanos(nanos_into_interval as u64);
+        let rows_have_stopped = self.table.quiet.notified();
         if self.table.machine.lock().expects_rows() {
-            let _ = tokio::time::timeout(SYNC_INTERVAL - elapsed, quiet).await;
+            let _ = tokio::time::timeout(rest_of_interval, rows_have_stopped).await;
         }
+
         let (sender, synced) = oneshot::channel();
         let done = Box::new(move |result| drop(sender.send(result)));
-        self.table.store.sync(done).is_ok() && matches!(synced.await, Ok(Ok(())))
+        if self.table.store.sync(done).is_err() {
+            return false;
+        }
+
+        matches!(synced.await, Ok(Ok(())))
     }
 }

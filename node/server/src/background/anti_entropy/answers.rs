@@ -1,4 +1,8 @@
-//! The answers to the questions of other nodes.
+//! Responds to the anti-entropy requests of other nodes, which they send for rounds, transfers and reaping.
+//!
+//! `service/peer.rs` passes each request, a [`Question`], to [`AntiEntropy::answer`]. [`reply_installed`] reads the
+//! disk and returns a [`Reply`], which is either the finished [`Answer`] or a job that has to be done first, such as
+//! storing rows. This file carries out those jobs.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,31 +19,37 @@ use super::large_repairs::LargeRepairs;
 use crate::background::merge::Sender;
 
 impl AntiEntropy {
-    /// Answers a question of another node. Appends to `head` the pause that this node wants, in ms, and then the answer.
+    /// Responds to an encoded request. Returns `head`, followed by the pause in milliseconds that this node wants
+    /// before the next page, and then the encoded [`Answer`].
     pub(crate) async fn answer(self: &Arc<Self>, from: NodeId, body: &[u8], mut head: Vec<u8>) -> Vec<u8> {
         self.totals.bytes_received.fetch_add(body.len() as u64, Ordering::Relaxed);
+
         let question = Question::decode(body);
         let carries_values = question.as_ref().is_some_and(LargeRepairs::carries_values);
+
         let answer = match question {
-            // The other node then asks for a page that clients do not notice.
+            // Clients would notice such a large page. After the refusal, the other node asks for a normal one.
             Some(Question::ManyRows { .. }) if !self.pace.is_free(Duration::ZERO) => Answer::Refused,
             Some(question) => {
-                self.note(&question);
+                self.note_if_transfer(&question);
                 self.answer_question(from, question).await
             }
             None => Answer::Refused,
         };
+
         let pause_ms = u16::try_from(self.pace.pause().as_millis()).unwrap_or(u16::MAX);
         head.extend(pause_ms.to_le_bytes());
-        let framed = answer.encode_after(head);
-        self.totals.bytes_sent.fetch_add(framed.len() as u64, Ordering::Relaxed);
+        let response = answer.encode_after(head);
+
+        self.totals.bytes_sent.fetch_add(response.len() as u64, Ordering::Relaxed);
         if carries_values {
-            self.large_repairs.note(from, body.len() + framed.len(), self.clock.now());
+            self.large_repairs.note_page(from, body.len() + response.len(), self.clock.now());
         }
-        framed
+
+        response
     }
 
-    /// Answers a question of another node, or of this one.
+    /// Responds to a request from another node, or from this one. Refuses it until this node serves requests.
     pub(crate) async fn answer_question(self: &Arc<Self>, from: NodeId, question: Question) -> Answer {
         let published = self.membership.now().clone();
         match &published.view {
@@ -48,21 +58,33 @@ impl AntiEntropy {
         }
     }
 
+    /// Builds the response. `installed` is the epoch of the topology that the store enforces. `view` may be newer.
     async fn reply(self: &Arc<Self>, from: NodeId, question: Question, view: &Arc<View>, installed: Epoch) -> Answer {
-        let began = match question {
+        // Only the request that opens an exchange says whether the two nodes were in sync after the last one.
+        let was_in_sync = match question {
             Question::Compare { in_sync, .. } => Some(in_sync),
             _ => None,
         };
-        let is_forgotten = matches!(question, Question::Keep(_)) && view.topology().is_stranger(from);
-        let sender = if is_forgotten { Sender::Forgotten } else { Sender::Any };
+
+        let is_from_forgotten_member = matches!(question, Question::Keep(_)) && view.topology().is_stranger(from);
+        let sender = if is_from_forgotten_member { Sender::Forgotten } else { Sender::Any };
+
         let is_repair = matches!(question, Question::Merge(_));
-        let tells_changes = is_repair && view.cluster_version() >= ClusterVersion::CHANGED_ROWS;
-        let turn = self.turns.answers.take(from).await;
-        let read = move |pair: &Pair<'_>| (reply_installed(pair, installed, question), turn).0;
+        let reports_changed_rows = is_repair && view.cluster_version() >= ClusterVersion::CHANGED_ROWS;
+
+        // The blocking thread holds the permit, because it keeps reading even if this future is dropped.
+        let permit = self.job_limits.disk_reads.take(from).await;
+        let read = move |pair: &Pair<'_>| {
+            let reply = reply_installed(pair, installed, question);
+            drop(permit);
+            reply
+        };
+
         let answer = match self.on_disk(view, from, read).await {
             Reply::Answer(Answer::StableContexts(all)) if mutant("tells nothing") => {
                 Answer::StableContexts(vec![Default::default(); all.len()])
             }
+            // The trees differ, but the schedule wants this exchange to wait, for example because hints go first.
             Reply::Answer(Answer::Roots { .. }) if self.schedule.lock().puts_off(from, self.clock.now()) => {
                 Answer::Refused
             }
@@ -70,29 +92,39 @@ impl AntiEntropy {
             Reply::Merge(rows) => {
                 self.on_rows(Supply::Round(from));
                 match self.merge_offered(rows, sender).await {
-                    Some(changed) if tells_changes => Answer::Changed(changed),
+                    Some(changed) if reports_changed_rows => Answer::Changed(changed),
                     Some(_) => Answer::Merged,
                     None => Answer::Refused,
                 }
             }
-            Reply::Standing(partitions) => Answer::Standing(Box::new(self.standing(view, from, partitions).await)),
-            Reply::CompleteRound(..) if mutant("skips rounds") => Answer::Merged,
-            Reply::CompleteRound(peer, partitions) => merged(self.complete_round(from, peer, partitions).await),
-            Reply::JoinStable(contexts, replication) => merged(self.join_stable(contexts, replication).await),
             Reply::StartExchange => {
                 self.schedule.lock().expedite(from, self.clock.now());
-                self.sooner.notify_one();
+                self.schedule_changed.notify_one();
                 Answer::Starting
             }
+
+            // The remaining jobs are the steps before reaping, which `stability/member.rs` carries out.
+            Reply::Standing(partitions) => Answer::Standing(Box::new(self.standing(view, from, partitions).await)),
+            Reply::CompleteRound(..) if mutant("skips rounds") => Answer::Merged,
+            Reply::CompleteRound(peer, partitions) => {
+                merged_or_refused(self.complete_round(from, peer, partitions).await)
+            }
+            Reply::JoinStable(contexts, replication) => {
+                merged_or_refused(self.join_stable(contexts, replication).await)
+            }
         };
-        if let Some(in_sync) = began {
+
+        if let Some(was_in_sync) = was_in_sync {
+            let in_sync = was_in_sync || answer == Answer::Same;
             self.totals.exchanges.fetch_add(1, Ordering::Relaxed);
-            self.schedule.lock().on_peer_exchange(from, in_sync || answer == Answer::Same, self.clock.now());
+            self.schedule.lock().on_peer_exchange(from, in_sync, self.clock.now());
         }
+
         answer
     }
 }
 
-fn merged(succeeded: bool) -> Answer {
+/// The response to a request that only has to report success or failure.
+fn merged_or_refused(succeeded: bool) -> Answer {
     if succeeded { Answer::Merged } else { Answer::Refused }
 }

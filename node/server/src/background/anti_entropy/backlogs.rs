@@ -1,4 +1,8 @@
-//! Tells [`Backlogs`](rondo_antientropy::Backlogs) which writes other nodes have missed, and reports its result.
+//! Finds the writes that other nodes have missed, and reports which replicas are behind.
+//!
+//! A replica's *backlog* is the writes that it lacks for longer than ordinary replication lag explains.
+//! [`Backlogs`](rondo_antientropy::Backlogs) decides that from the progress of rounds, and from the store's hints,
+//! which this file passes to it. The status, drains and bucket counts ask every member for its [`BacklogReport`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,6 +15,10 @@ use serde::{Deserialize, Serialize};
 
 use super::AntiEntropy;
 
+/// Missed writes without a hint count as at least this old. They are not on their way to the replica, so they are no
+/// ordinary replication lag, however young they are.
+const OMISSION_AGE_MIN: Duration = Duration::from_secs(1);
+
 /// What one member knows about replicas that are behind. Members send this to each other.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BacklogReport {
@@ -20,6 +28,7 @@ pub(crate) struct BacklogReport {
 }
 
 impl AntiEntropy {
+    /// What this node knows now about replicas that are behind.
     pub(crate) fn backlog_report(&self) -> BacklogReport {
         if mutant("ignores backlogs") {
             return BacklogReport::default();
@@ -39,29 +48,32 @@ impl AntiEntropy {
         self.backlogs.lock().on_missed_writes(&missed, self.clock.now());
     }
 
-    /// The writes that each node has missed: those with a hint here, and those for which there was no room.
+    /// The writes that each node has missed: those for which this node keeps a hint, and those for which it had no
+    /// room for one (*omissions*).
     pub(crate) fn missed_writes(&self, view: &View) -> BTreeMap<NodeId, MissedWrites> {
         let now_us = self.store.clock().now_us();
         let age = |since_us| Duration::from_micros(now_us.saturating_sub(since_us));
-        let mut all = BTreeMap::<NodeId, MissedWrites>::new();
+        let mut by_node = BTreeMap::<NodeId, MissedWrites>::new();
 
-        for (node, hints) in self.store.hints().counts().into_iter().filter(|(_, hints)| hints.count > 0) {
-            let missed = all.entry(node).or_default();
-            missed.hints = hints.count;
-            missed.bytes = hints.bytes;
-            missed.age = age(hints.oldest_us);
+        for (node, hints) in self.store.hints().counts() {
+            if hints.count > 0 {
+                let missed = by_node.entry(node).or_default();
+                missed.hints = hints.count;
+                missed.bytes = hints.bytes;
+                missed.age = age(hints.oldest_us);
+            }
         }
 
         for (node, omission) in self.store.hints().omissions() {
-            // These writes are not on their way, so they count from the first second on.
-            let missed = all.entry(node).or_default();
-            missed.age = missed.age.max(age(omission.first_us)).max(Duration::from_secs(1));
+            let omission_age = age(omission.first_us).max(OMISSION_AGE_MIN);
+            let missed = by_node.entry(node).or_default();
+            missed.age = missed.age.max(omission_age);
         }
 
-        for (node, missed) in &mut all {
+        for (node, missed) in &mut by_node {
             missed.is_down = view.liveness(*node) == Liveness::Down;
         }
 
-        all
+        by_node
     }
 }

@@ -1,4 +1,8 @@
-//! Notices the repairs that move much data. Other kinds of rounds wait for them, because they would send the same rows.
+//! Detects the peers with which anti-entropy is moving a lot of data.
+//!
+//! The rounds that precede reaping, and those that send writes without a hint, wait for such a repair to end, because
+//! they would send the same rows again. A repair is recognised by its *pages*, the messages that carry values: either
+//! a large page has arrived recently, or a page has been in flight for a long time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,66 +12,76 @@ use rondo_antientropy::Question;
 use rondo_coordinator::Now;
 use rondo_ring::NodeId;
 
-/// Rounds that move this much at once are repairing a backlog, and not just a few busy keys.
+/// A page of this size belongs to the repair of a backlog, and not just of a few busy keys.
 const LARGE_PAGE_BYTES: usize = 64 << 10;
-/// Such a repair counts as going on for this long after its last page.
+/// A repair counts as going on for this long after its last large page.
 const REPAIR_LASTS: Duration = Duration::from_secs(2);
-/// A page that has been on its way for this long is probably crossing a slow link.
+/// A page that has been in flight for this long is probably crossing a slow link.
 const SLOW_PAGE: Duration = Duration::from_secs(1);
 
-/// The pages of values that this node exchanges with its peers.
+/// Tracks the pages that this node exchanges with its peers.
 #[derive(Debug, Default)]
 pub(super) struct LargeRepairs {
     /// When the last large page was exchanged with each peer.
-    last_pages: Mutex<BTreeMap<NodeId, Now>>,
-    /// The peer and the beginning of each page that a round of this node waits for.
-    under_way: Mutex<Vec<(NodeId, Now)>>,
+    last_large_pages: Mutex<BTreeMap<NodeId, Now>>,
+    /// The pages that this node's rounds are waiting for.
+    in_flight: Mutex<Vec<PendingPage>>,
 }
 
-/// A page counts as under way until this is dropped.
-pub(super) struct PageUnderWay<'a> {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct PendingPage {
+    peer: NodeId,
+    began: Now,
+}
+
+/// Counts a page as in flight until this is dropped.
+pub(super) struct InFlightGuard<'a> {
     repairs: &'a LargeRepairs,
-    entry: (NodeId, Now),
+    page: PendingPage,
 }
 
 impl LargeRepairs {
+    /// Whether this request or its response is a page of values.
     pub(super) fn carries_values(question: &Question) -> bool {
         matches!(question, Question::Values(_) | Question::Merge(_))
     }
 
-    /// Notes that this node begins to send or fetch values, or to wait for those of another round.
-    pub(super) fn begin_page(&self, peer: NodeId, now: Now) -> PageUnderWay<'_> {
-        self.under_way.lock().push((peer, now));
-        PageUnderWay { repairs: self, entry: (peer, now) }
+    /// Notes that a round begins to send or fetch values, or to wait for the values that another round delivers.
+    pub(super) fn begin_page(&self, peer: NodeId, now: Now) -> InFlightGuard<'_> {
+        let page = PendingPage { peer, began: now };
+        self.in_flight.lock().push(page);
+        InFlightGuard { repairs: self, page }
     }
 
-    /// Notes a message with values that has arrived.
-    pub(super) fn note(&self, peer: NodeId, bytes: usize, now: Now) {
+    /// Notes that a page has arrived, in either direction. `bytes` is the size of the request and its response.
+    pub(super) fn note_page(&self, peer: NodeId, bytes: usize, now: Now) {
         if bytes >= LARGE_PAGE_BYTES {
-            self.last_pages.lock().insert(peer, now);
+            self.last_large_pages.lock().insert(peer, now);
         }
     }
 
-    /// The peers with which a page has been under way for long.
+    /// The peers with which a page has been in flight for at least [`SLOW_PAGE`].
     pub(super) fn slow_peers(&self, now: Now) -> Vec<NodeId> {
-        let under_way = self.under_way.lock();
-        under_way.iter().filter(|(_, began)| now >= *began + SLOW_PAGE).map(|(peer, _)| *peer).collect()
+        let in_flight = self.in_flight.lock();
+        in_flight.iter().filter(|page| now >= page.began + SLOW_PAGE).map(|page| page.peer).collect()
     }
 
+    /// Whether a large or slow repair with this peer is going on.
     pub(super) fn is_going_on(&self, peer: NodeId, now: Now) -> bool {
         let is_slow = self.slow_peers(now).contains(&peer);
 
-        let mut last_pages = self.last_pages.lock();
-        last_pages.retain(|_, at| now < *at + REPAIR_LASTS);
-        is_slow || last_pages.contains_key(&peer)
+        let mut last_large_pages = self.last_large_pages.lock();
+        last_large_pages.retain(|_, at| now < *at + REPAIR_LASTS);
+
+        is_slow || last_large_pages.contains_key(&peer)
     }
 }
 
-impl Drop for PageUnderWay<'_> {
+impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
-        let mut under_way = self.repairs.under_way.lock();
-        if let Some(index) = under_way.iter().position(|entry| *entry == self.entry) {
-            under_way.swap_remove(index);
+        let mut in_flight = self.repairs.in_flight.lock();
+        if let Some(index) = in_flight.iter().position(|page| *page == self.page) {
+            in_flight.swap_remove(index);
         }
     }
 }

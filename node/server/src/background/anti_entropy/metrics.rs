@@ -1,4 +1,4 @@
-//! The metrics of anti-entropy.
+//! The metrics of anti-entropy. They are registered when the node starts, and read the live state at each scrape.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,27 +15,32 @@ impl AntiEntropy {
 
     /// Registers the metrics of anti-entropy.
     pub(crate) fn register_metrics(self: &Arc<Self>, metrics: &Metrics) {
-        type Read = fn(&ExchangeTotals) -> &AtomicU64;
-        let totals: [(&str, &str, Read); 4] = [
-            ("repair_exchanges", "Exchanges of anti-entropy, begun by either side", |t| &t.exchanges),
-            ("repair_keys", "Keys that anti-entropy repaired, or that were copied to replace a lost replica", |t| {
-                &t.keys_repaired
-            }),
-            ("repair_sent_bytes", "Bytes of anti-entropy messages sent", |t| &t.bytes_sent),
-            ("repair_received_bytes", "Bytes of anti-entropy messages received", |t| &t.bytes_received),
-        ];
-        for (name, help, read) in totals {
-            let exchange = self.clone();
-            metrics.register_total(name, help, move || read(&exchange.totals).load(Ordering::Relaxed));
-        }
-        let exchange = self.clone();
+        let register_total = |name: &'static str, help: &'static str, counter: fn(&ExchangeTotals) -> &AtomicU64| {
+            let anti_entropy = self.clone();
+            metrics.register_total(name, help, move || counter(&anti_entropy.totals).load(Ordering::Relaxed));
+        };
+
+        let help = "Exchanges of anti-entropy, begun by either side";
+        register_total("repair_exchanges", help, |totals| &totals.exchanges);
+
+        let help = "Keys that anti-entropy repaired, or that were copied to replace a lost replica";
+        register_total("repair_keys", help, |totals| &totals.keys_repaired);
+
+        let help = "Bytes of anti-entropy messages sent";
+        register_total("repair_sent_bytes", help, |totals| &totals.bytes_sent);
+
+        let help = "Bytes of anti-entropy messages received";
+        register_total("repair_received_bytes", help, |totals| &totals.bytes_received);
+
+        let anti_entropy = self.clone();
         let help = "Nodes that share keys with this one and hold different data";
         metrics.register_gauge("repair_peers_differing", help, None, move || {
-            exchange.schedule.lock().sync_statuses().filter(|(_, status)| !status.in_sync).count() as f64
+            anti_entropy.schedule.lock().sync_statuses().filter(|(_, status)| !status.in_sync).count() as f64
         });
-        let exchange = self.clone();
+
+        let anti_entropy = self.clone();
         let unit = Some(prometheus_client::registry::Unit::Seconds);
         let help = "Pause between two pages of background work, which protects the latency of client requests";
-        metrics.register_gauge("repair_pause", help, unit, move || exchange.pace.pause().as_secs_f64());
+        metrics.register_gauge("repair_pause", help, unit, move || anti_entropy.pace.pause().as_secs_f64());
     }
 }

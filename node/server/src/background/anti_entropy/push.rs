@@ -1,4 +1,7 @@
-//! A round that only sends: for a node that is about to stop, and for writes without a hint.
+//! A *push* is a round of anti-entropy that only sends rows, and then confirms that the peer has kept them.
+//!
+//! A drained node pushes its partitions before it stops (`background/handover.rs`). A node also pushes to a peer that
+//! has missed writes for which there is no hint (`omissions.rs`).
 
 use std::sync::Arc;
 
@@ -9,19 +12,25 @@ use rondo_storage::store::PartitionSyncStatus;
 use super::AntiEntropy;
 
 impl AntiEntropy {
-    /// Returns whether the peer now has everything that this node had in these partitions, of the keys that both store.
+    /// Sends the peer what it lacks in these partitions. Returns whether it now has everything that this node had
+    /// there, among the keys that both store.
     pub(crate) async fn push(&self, view: &Arc<View>, peer: NodeId, partitions: Vec<PartitionId>) -> bool {
-        let configuration = (view.topology().epoch(), self.replication());
+        let own_configuration = (view.topology().epoch(), self.replication());
 
-        // A peer that is refilling may refuse rows, because it expects to copy them later.
-        let outcome = self.round(view, peer, move |pair| Round::push(pair, partitions)).await;
-        if !outcome.succeeded || outcome.sync_status != PartitionSyncStatus::Complete {
+        let outcome = self.run_round(view, peer, move |pair| Round::push(pair, partitions)).await;
+        if !outcome.succeeded {
             return false;
         }
 
-        // A peer ignores the rows that it does not store in its own configuration.
+        // A peer that is refilling may refuse rows, because it expects to copy them later.
+        if outcome.sync_status != PartitionSyncStatus::Complete {
+            return false;
+        }
+
+        // A peer ignores the rows that it does not store according to its own topology and its own N of each bucket.
+        // So both must be the same as here. The response to `Standing` reports them, even for no partitions.
         match self.ask(peer, &Question::Standing(Vec::new())).await {
-            Some((Answer::Standing(standing), _)) => standing.configuration == configuration,
+            Some((Answer::Standing(standing), _)) => standing.configuration == own_configuration,
             _ => false,
         }
     }

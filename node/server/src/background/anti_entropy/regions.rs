@@ -1,4 +1,11 @@
-//! Rounds with the nodes of other regions.
+//! The check that precedes a refill from a node in another region.
+//!
+//! A new replica normally copies a partition from each old replica, after that source has installed the topology in
+//! which the move began. If the sources in another region do not respond, the new replica skips them, and leaves the
+//! rest of the copy to a refill (A8).
+//!
+//! That refill must also wait until the source has installed the move. Before that, the source may still acknowledge
+//! writes together with a member that was declared lost, and the refill would miss them.
 
 use rondo_antientropy::{Answer, Question};
 use rondo_ring::{NodeId, PartitionId, View};
@@ -6,13 +13,26 @@ use rondo_ring::{NodeId, PartitionId, View};
 use super::AntiEntropy;
 
 impl AntiEntropy {
-    /// Whether a round with this source completes a copy that has skipped it (A8). Until a source of another region has installed the
-    /// move, it may acknowledge writes together with the member that was lost.
-    pub(super) async fn knows_moves(&self, view: &View, source: NodeId, partitions: &[PartitionId]) -> bool {
-        let is_in_doubt = view.topology().next().is_some() && view.region(source) != view.region(view.this());
+    /// Whether a refill round with this source may run. If that is in doubt, asks the source whether it has installed
+    /// the latest move of these partitions.
+    pub(super) async fn source_has_installed_moves(
+        &self,
+        view: &View,
+        source: NodeId,
+        partitions: &[PartitionId],
+    ) -> bool {
+        let partitions_are_moving = view.topology().next().is_some();
+        let is_in_other_region = view.region(source) != view.region(view.this());
+        if !partitions_are_moving || !is_in_other_region {
+            return true;
+        }
+
         let moves = partitions.iter().map(|&partition| (view.placement_of(partition, self.n_max()).since, partition));
-        let Some((since, partition)) = moves.max().filter(|_| is_in_doubt) else { return true };
-        let answer = self.ask(source, &Question::Rounds { partition, since }).await;
-        matches!(answer, Some((Answer::Rounds(_) | Answer::Recovering, _)))
+        let Some((since, partition)) = moves.max() else { return true };
+
+        // The source responds with `NotInstalled` until it has installed the topology `since`. Nothing else matters
+        // here.
+        let response = self.ask(source, &Question::Rounds { partition, since }).await;
+        matches!(response, Some((Answer::Rounds(_) | Answer::Recovering, _)))
     }
 }

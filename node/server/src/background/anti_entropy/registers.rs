@@ -1,5 +1,8 @@
-//! The registers of linearizable buckets in repairs: a repair copies no version that no majority may have. The leader
-//! settles it instead.
+//! How repairs and refills treat registers, the keys of linearizable buckets.
+//!
+//! A repair must not simply copy a register's version, because a majority may never have accepted it. The store
+//! therefore reports such a row as *undecided* instead of merging it. This node then *settles* the register: it sends
+//! a request to the key's leader, which decides on one version and gives it to all replicas.
 
 use std::sync::Arc;
 
@@ -17,52 +20,59 @@ use crate::request::drive::Driver;
 const SETTLING_MAX: usize = 32;
 
 impl AntiEntropy {
-    /// Merges rows for another node, and returns how many were new.
+    /// Merges the rows that another node has sent. Returns how many were new, or `None` if a merge failed.
     ///
-    /// It does not wait until registers are settled: that may need the vote of the other node,
-    /// which may have none before this is done.
+    /// Undecided registers are settled in the background. Settling may need the other node's vote, and that node may
+    /// be unable to vote until it has this response.
     pub(super) async fn merge_offered(self: &Arc<Self>, rows: Vec<(Bytes, Bytes)>, sender: Sender) -> Option<u64> {
         let merged = merge::merge_rows(&self.store, rows, sender, Durability::Fsync).await?;
         self.count_repaired(merged.changed);
 
         let new_rows = merged.changed + merged.undecided.len() as u64;
         if !merged.undecided.is_empty() {
-            let exchange = self.clone();
-            rondo_host::spawn(async move { exchange.settle(merged.undecided).await });
+            let anti_entropy = self.clone();
+            rondo_host::spawn(async move { anti_entropy.settle_registers(merged.undecided).await });
         }
+
         Some(new_rows)
     }
 
-    /// Lets all replicas of these registers have the same version. `None` if this node has not reached one of the counters.
-    pub(in super::super) async fn settle(&self, keys: Vec<(Key, u64)>) -> Option<()> {
-        let registers = self.registers.get()?;
-        for some in keys.chunks(SETTLING_MAX) {
-            let settling: Vec<_> = some
+    /// Brings all replicas of these registers to the same version. Each key comes with a version counter that this
+    /// node has to reach. Returns `None` if it fails to reach one of them.
+    pub(super) async fn settle_registers(&self, keys: Vec<(Key, u64)>) -> Option<()> {
+        let driver = self.registers.get()?;
+
+        for chunk in keys.chunks(SETTLING_MAX) {
+            let tasks: Vec<_> = chunk
                 .iter()
-                .map(|(key, counter)| rondo_host::spawn(registers.clone().settle(key.clone(), *counter)))
+                .map(|(key, counter)| rondo_host::spawn(driver.clone().settle(key.clone(), *counter)))
                 .collect();
-            for settled in settling {
-                settled.await.ok()?.ok()?;
+
+            for task in tasks {
+                let Ok(Ok(_)) = task.await else { return None };
                 reached("registers settled");
             }
         }
+
         Some(())
     }
 
-    /// Prepares partitions for trust after a refill, in the buckets with up to this N. Returns those that are ready: in the others,
-    /// a replica of a linearizable bucket's keys does not answer.
-    pub(in super::super) async fn begin_rounds(
+    /// Elects leaders anew for partitions that this node has refilled, in the linearizable buckets with an N of up to
+    /// `n_max`. This node's votes must not count before that.
+    ///
+    /// Returns the partitions that may now be trusted. In each of the others, a replica did not respond.
+    pub(in crate::background) async fn elect_after_refill(
         &self,
         partitions: &[PartitionId],
         n_max: ReplicationFactor,
     ) -> Vec<PartitionId> {
         match self.registers.get() {
-            Some(registers) => registers.elect_after_refill(partitions, n_max).await,
+            Some(driver) => driver.elect_after_refill(partitions, n_max).await,
             None => Vec::new(),
         }
     }
 
-    /// Provides the driver for [`settle`](Self::settle). Its connections belong to the control thread.
+    /// Provides the driver that runs the requests of this file. Its connections belong to the control thread.
     pub(crate) fn set_registers(&self, registers: Arc<Driver>) {
         // There is one driver for the life of the process.
         let _ = self.registers.set(registers);

@@ -1,7 +1,8 @@
-//! Limits the work that continues after the node that asked for it has given up.
+//! Limits the jobs that this node runs for a peer, and that continue even if the peer stops waiting for them.
 //!
-//! That node asks again. Without a limit, each retry would run beside the earlier attempts, and slow them down further. With it, a
-//! retry waits for its turn, and costs nothing if its connection closes first.
+//! A peer whose request times out sends it again. Without a limit, each retry would run beside the earlier attempts and
+//! slow them down further. With the limit, a retry waits for its turn, and costs nothing if its connection closes
+//! first.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,16 +11,17 @@ use parking_lot::Mutex;
 use rondo_ring::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The limits of one node.
+/// The limits of this node, one for each kind of job.
 #[derive(Default)]
-pub(crate) struct Turns {
-    /// Threads that read the disk for the questions of a peer.
-    pub(crate) answers: PerKey<NodeId, 8>,
-    /// Complete rounds, by the node that asks and the other replica. A second one would find the same differences.
-    pub(crate) rounds: PerKey<(NodeId, NodeId), 1>,
+pub(crate) struct JobLimits {
+    /// Limits the threads that read the disk for the requests of one peer.
+    pub(crate) disk_reads: PerKey<NodeId, 8>,
+    /// Limits the complete rounds that precede reaping. The key is the node that requests the round, and the replica
+    /// with which it is run. A second round would only find the same differences.
+    pub(crate) complete_rounds: PerKey<(NodeId, NodeId), 1>,
 }
 
-/// Allows `AT_ONCE` jobs for each key.
+/// Allows `AT_ONCE` concurrent jobs for each key.
 pub(crate) struct PerKey<K, const AT_ONCE: usize>(Mutex<BTreeMap<K, Arc<Semaphore>>>);
 
 impl<K, const AT_ONCE: usize> Default for PerKey<K, AT_ONCE> {
@@ -31,13 +33,16 @@ impl<K, const AT_ONCE: usize> Default for PerKey<K, AT_ONCE> {
 impl<K: Ord, const AT_ONCE: usize> PerKey<K, AT_ONCE> {
     /// Waits for a turn. The job must own the permit, because its caller can be cancelled.
     pub(crate) async fn take(&self, key: K) -> OwnedSemaphorePermit {
-        self.of(key).acquire_owned().await.expect("invariant: the semaphore is never closed")
+        self.semaphore(key).acquire_owned().await.expect("invariant: the semaphore is never closed")
     }
 
-    fn of(&self, key: K) -> Arc<Semaphore> {
-        let mut keys = self.0.lock();
-        keys.retain(|_, turns| Arc::strong_count(turns) > 1);
-        keys.entry(key).or_insert_with(|| Arc::new(Semaphore::new(AT_ONCE))).clone()
+    fn semaphore(&self, key: K) -> Arc<Semaphore> {
+        let mut semaphores = self.0.lock();
+
+        // Each running or waiting job holds a reference to its semaphore, so this forgets the idle keys.
+        semaphores.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
+
+        semaphores.entry(key).or_insert_with(|| Arc::new(Semaphore::new(AT_ONCE))).clone()
     }
 }
 

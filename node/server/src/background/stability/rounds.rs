@@ -1,7 +1,9 @@
-//! Waits for the complete rounds of an attempt.
+//! Waits for the complete rounds of anti-entropy that precede reaping.
 //!
-//! No fixed time limit suits them. While clients write and values expire, the replicas differ in most leaves, so a round reads most
-//! of the data, and that can take minutes. The leader's own rounds cover the same partitions, and so show how long the others need.
+//! A partition's first replica (the *leader*) asks each replica, including itself, to run such rounds. No fixed time
+//! limit suits them. While clients write and values expire, the replicas differ in most leaves of their Merkle trees,
+//! so a round reads most of the data, which can take minutes. The leader's own rounds cover the same partitions, so
+//! their duration shows how long the others need.
 
 use std::time::Duration;
 
@@ -10,24 +12,31 @@ use rondo_ring::NodeId;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
-/// The rounds of other members may take this many times as long as the leader's own, and the spare time more.
+/// The rounds of other members may take this many times as long as the leader's own, plus some spare time.
 const SLOWER_MAX: u32 = 3;
 
-/// A member, and the task that waits for its answer.
-pub(super) type Asking = (NodeId, JoinHandle<Option<Answer>>);
+/// A member that runs a round, and the task that waits for its response.
+pub(super) type PendingRound = (NodeId, JoinHandle<Option<Answer>>);
 
-/// Returns the answers in the same order. A member that takes too long has none.
-pub(super) async fn answers(leader: NodeId, mut rounds: Vec<Asking>, spare_time: Duration) -> Vec<Option<Answer>> {
+/// Returns the responses in the order of `rounds`, with `None` for a member that takes too long.
+pub(super) async fn answers(
+    leader: NodeId,
+    mut rounds: Vec<PendingRound>,
+    spare_time: Duration,
+) -> Vec<Option<Answer>> {
     let began = Instant::now();
     let mut answers = vec![None; rounds.len()];
 
+    // The leader's own rounds have no time limit.
     for ((member, round), answer) in rounds.iter_mut().zip(&mut answers) {
         if *member == leader {
             *answer = round.await.ok().flatten();
         }
     }
 
-    let deadline = began + began.elapsed() * SLOWER_MAX + spare_time;
+    let leaders_time = began.elapsed();
+    let deadline = began + leaders_time * SLOWER_MAX + spare_time;
+
     for ((member, round), answer) in rounds.iter_mut().zip(&mut answers) {
         if *member == leader {
             continue;
@@ -37,6 +46,7 @@ pub(super) async fn answers(leader: NodeId, mut rounds: Vec<Asking>, spare_time:
             Err(_) => round.abort(),
         }
     }
+
     answers
 }
 

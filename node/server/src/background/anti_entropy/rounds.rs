@@ -1,0 +1,195 @@
+//! Runs one round of anti-entropy with a peer, on the node that started it.
+//!
+//! [`Round`] is a state machine that takes an [`Event`] and returns the next [`Action`]. Its steps read the disk, so
+//! they run on blocking threads. The loop here carries out each action, and feeds the result back as the next event.
+//! All kinds of rounds use it: scheduled ones, refills, pushes, and the complete rounds before reaping.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use rondo_antientropy::round::{Action, Event};
+use rondo_antientropy::schedule::Supply;
+use rondo_antientropy::{Answer, Pair, Question, Round, RoundOutcome};
+use rondo_host::spawn_blocking;
+use rondo_ring::{NodeId, View};
+use rondo_storage::Key;
+use rondo_storage::engine::Durability;
+
+use super::AntiEntropy;
+use super::large_repairs::LargeRepairs;
+use crate::background::merge::{self, Sender};
+use crate::control::RawPayload;
+use crate::control::messages::RepairMessage;
+
+impl AntiEntropy {
+    /// Runs the round that `new_round` creates until it ends.
+    pub(super) async fn run_round(
+        &self,
+        view: &Arc<View>,
+        peer: NodeId,
+        new_round: impl FnOnce(&Pair<'_>) -> Round + Send + 'static,
+    ) -> RoundOutcome {
+        let mut event = Event::Begin;
+        let mut round = self.on_disk(view, peer, new_round).await;
+        // This is set with the first request that moves data.
+        let mut moving = None;
+        let mut peers_pause = Duration::ZERO;
+
+        loop {
+            let rows_were_stored =
+                matches!(event, Event::Merged(_) | Event::Answered(Answer::Merged | Answer::Changed(_)));
+            if rows_were_stored {
+                self.backlogs.lock().on_rows_stored(peer, self.clock.now());
+            }
+
+            // The state machine moves to the blocking thread and back.
+            let step = move |pair: &Pair<'_>| {
+                let action = round.step(event, pair);
+                (round, action)
+            };
+            let action;
+            (round, action) = self.on_disk(view, peer, step).await;
+
+            if let Some(unrepaired) = round.unrepaired() {
+                self.backlogs.lock().on_unrepaired(peer, unrepaired, self.clock.now());
+            }
+            if matches!(action, Action::Merge(_) | Action::Copy(_)) {
+                self.on_rows(Supply::Round(peer));
+            }
+
+            event = match action {
+                Action::Ask(question) => {
+                    if question.is_bulk() {
+                        moving.get_or_insert_with(|| MovingGuard::begin(&self.moving_rounds));
+                        self.pace.before_page(peers_pause).await;
+                    }
+
+                    match self.ask(peer, &question).await {
+                        Some((answer, pause)) => {
+                            peers_pause = pause;
+                            Event::Answered(answer)
+                        }
+                        None => Event::Failed,
+                    }
+                }
+                Action::Wait(pause) if moving.is_some() => {
+                    // A round that waits after it has begun to move rows is letting another round deliver them (A11).
+                    // The repair is therefore still going on.
+                    let _in_flight = self.large_repairs.begin_page(peer, self.clock.now());
+                    tokio::time::sleep(pause).await;
+                    Event::Waited
+                }
+                Action::Wait(pause) => {
+                    tokio::time::sleep(pause).await;
+                    Event::Waited
+                }
+                Action::Merge(rows) if self.has_any_moved_away(view, &rows) => Event::Failed,
+                Action::Merge(rows) => self.merge_fetched(rows, Sender::Any).await,
+                Action::Copy(rows) => self.merge_fetched(rows, Sender::Source).await,
+                Action::Finish(outcome) => return outcome,
+            };
+        }
+    }
+
+    /// Whether one of these rows has moved to other replicas since the round began with `view_at_start`. This node may
+    /// already have removed its copy of such a row, and must not store it again.
+    fn has_any_moved_away(&self, view_at_start: &View, rows: &[(Bytes, Bytes)]) -> bool {
+        let Some(view) = self.view() else { return false };
+        if view.topology().epoch() == view_at_start.topology().epoch() {
+            return false;
+        }
+
+        let mut keys = rows.iter().filter_map(|(row, _)| Key::from_row(row.clone()).ok());
+        keys.any(|key| !view.may_hold(key.bucket(), key.token()))
+    }
+
+    /// Runs `work` on a blocking thread, where it may read the disk. The [`Pair`] gives it the store, and tells it
+    /// which keys this node shares with `peer`.
+    pub(crate) async fn on_disk<T: Send + 'static>(
+        &self,
+        view: &Arc<View>,
+        peer: NodeId,
+        work: impl FnOnce(&Pair<'_>) -> T + Send + 'static,
+    ) -> T {
+        let store = self.store.clone();
+        let view = view.clone();
+        let buckets = self.buckets.clone();
+
+        let task = spawn_blocking(move || {
+            let n_of_bucket = |bucket: &str| buckets.get(bucket).first_n();
+            let n_max = buckets.n_max();
+            let replication = buckets.replication();
+            work(&Pair { store: &store, view: &view, peer, n: &n_of_bucket, n_max, replication })
+        });
+
+        task.await.expect("invariant: the work does not panic and is not cancelled")
+    }
+
+    /// Stores the rows that a round has fetched, and returns the event that tells the round how many were new.
+    async fn merge_fetched(&self, rows: Vec<(Bytes, Bytes)>, sender: Sender) -> Event {
+        let Some(merged) = merge::merge_rows(&self.store, rows, sender, Durability::Fsync).await else {
+            return Event::Failed;
+        };
+        let new_rows = merged.changed + merged.undecided.len() as u64;
+
+        if self.settle_registers(merged.undecided).await.is_none() {
+            return Event::Failed;
+        }
+
+        self.count_repaired(new_rows);
+        Event::Merged(new_rows)
+    }
+
+    /// Sends a request to a peer. Returns its response, and the pause that the peer wants before the next page, to
+    /// protect its clients. Returns `None` if no valid response arrives in time.
+    pub(crate) async fn ask(&self, peer: NodeId, question: &Question) -> Option<(Answer, Duration)> {
+        self.note_if_transfer(question);
+
+        let request = RawPayload::from(question.encode());
+        self.totals.bytes_sent.fetch_add(request.len() as u64, Ordering::Relaxed);
+
+        let carries_values = LargeRepairs::carries_values(question);
+        let _in_flight =
+            if carries_values { Some(self.large_repairs.begin_page(peer, self.clock.now())) } else { None };
+
+        let time_limit = RepairMessage::time_limit_for(question);
+        let response = self.peers.send_within::<RepairMessage>(peer, &request, time_limit).await?;
+
+        self.totals.bytes_received.fetch_add(response.len() as u64, Ordering::Relaxed);
+        if carries_values {
+            self.large_repairs.note_page(peer, request.len() + response.len(), self.clock.now());
+        }
+
+        // A response begins with the pause in milliseconds, as a little-endian `u16`.
+        let (pause_ms, encoded_answer) = response.split_first_chunk::<2>()?;
+        let answer = Answer::decode(encoded_answer)?;
+        let pause = Duration::from_millis(u16::from_le_bytes(*pause_ms).into());
+
+        Some((answer, pause))
+    }
+
+    /// Tells the throttle if a request that this node sends or receives belongs to a partition transfer.
+    pub(super) fn note_if_transfer(&self, question: &Question) {
+        if question.is_transfer() {
+            self.pace.note_transfer();
+        }
+    }
+}
+
+/// Counts a round as moving data until this is dropped.
+struct MovingGuard<'a>(&'a AtomicUsize);
+
+impl<'a> MovingGuard<'a> {
+    fn begin(moving_rounds: &'a AtomicUsize) -> Self {
+        moving_rounds.fetch_add(1, Ordering::Relaxed);
+        Self(moving_rounds)
+    }
+}
+
+impl Drop for MovingGuard<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,82 @@
+//! A member's side of the agreement that precedes reaping.
+//!
+//! Before tombstones are removed, a partition's first replica (the *leader*) makes sure that every replica has seen
+//! them. It sends three kinds of requests, which `anti_entropy/answers.rs` passes to the methods here:
+//!
+//! 1. [`standing`](AntiEntropy::standing): how far has this member numbered its writes, and does it keep hints?
+//! 2. [`complete_round`](AntiEntropy::complete_round): fetch everything that another replica has.
+//! 3. [`join_stable`](AntiEntropy::join_stable): record that all replicas have seen the writes up to those numbers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rondo_antientropy::stability::{self, Standing};
+use rondo_ring::{NodeId, PartitionId, View};
+use rondo_simulation::reached;
+use rondo_storage::store::{PartitionSyncStatus, StableContext, WallClock};
+use tokio::sync::oneshot;
+
+use crate::background::anti_entropy::AntiEntropy;
+use crate::time::SystemClock;
+
+/// The pause while a member waits for writes that are in progress.
+const WRITES_PAUSE: Duration = Duration::from_millis(2);
+
+impl AntiEntropy {
+    /// Reports this member's write counters, clock and hints, once all writes that have begun by now are done.
+    pub(crate) async fn standing(&self, view: &Arc<View>, from: NodeId, partitions: Vec<PartitionId>) -> Standing {
+        // The counters are read first, so that every write that they cover is among the earlier writes.
+        let counters = self.store().stability().counters_used();
+        let earlier_writes = self.store().earlier_writes();
+        while !self.store().are_done(earlier_writes) {
+            tokio::time::sleep(WRITES_PAUSE).await;
+        }
+
+        let now_us = SystemClock.now_us();
+        let slow_repairs = self.slow_repairs();
+        self.on_disk(view, from, move |pair| stability::standing(pair, &partitions, counters, now_us, &slow_repairs))
+            .await
+    }
+
+    /// Runs a complete round with the replica `peer`, at the request of `from`. Returns whether this node now has
+    /// everything that the peer had, and the peer's own data is complete.
+    pub(crate) async fn complete_round(
+        self: &Arc<Self>,
+        from: NodeId,
+        peer: NodeId,
+        partitions: Vec<PartitionId>,
+    ) -> bool {
+        let anti_entropy = self.clone();
+        let permit = self.job_limits.complete_rounds.take((from, peer)).await;
+
+        // The round is a task of its own, so it goes on if the leader stops waiting. The next one then has less to do.
+        let round = self.control.spawn(rondo_host::task(async move {
+            let _permit = permit;
+            anti_entropy.round_about(peer, partitions).await
+        }));
+
+        let Ok(Some(outcome)) = round.await else { return false };
+        outcome.succeeded && outcome.sync_status == PartitionSyncStatus::Complete
+    }
+
+    /// Merges these stable contexts into the store's. Returns whether they are on disk.
+    ///
+    /// `replication` is the leader's value of [`replication`](Self::replication). The contexts are valid only for that
+    /// value, because a bucket with a different N has different replicas.
+    pub(crate) async fn join_stable(&self, contexts: Vec<(PartitionId, StableContext)>, replication: u64) -> bool {
+        // The store needs a moment from before the check, so that it can notice a change that follows the check.
+        let before_check = self.store().stability().moment();
+        if self.replication() != replication {
+            return false;
+        }
+        reached("partitions settled");
+
+        let (sender, joined) = oneshot::channel();
+        let done = Box::new(move |result| drop(sender.send(result)));
+        if self.store().stability().join(contexts, before_check, done).is_err() {
+            return false;
+        }
+
+        matches!(joined.await, Ok(Ok(())))
+    }
+}

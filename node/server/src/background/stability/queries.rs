@@ -1,0 +1,96 @@
+//! Asks other nodes about the writes in a client's context that no row shows.
+//!
+//! A client's context can name a write that none of the key's rows contains. Either the row has been reaped, or the
+//! write has not reached the replicas yet. `service/objects.rs` tells these cases apart with the two queries here. They
+//! are called on a worker thread, and run their requests on the control thread, which owns the connections.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use rondo_antientropy::{Answer, Question};
+use rondo_ring::topology::Role;
+use rondo_ring::{Liveness, NodeId};
+use rondo_storage::Key;
+use rondo_storage::versions::{ActorId, CausalContext};
+
+use crate::background::anti_entropy::AntiEntropy;
+
+impl AntiEntropy {
+    /// Returns a client's context without the writes that all replicas of the key have seen. Returns `None` if that
+    /// removes nothing, or if no replica responds.
+    ///
+    /// Only the replicas' stable contexts can tell this, because the rows that had those writes may have been reaped.
+    pub(crate) async fn unsettled(self: &Arc<Self>, key: Key, context: CausalContext) -> Option<CausalContext> {
+        let anti_entropy = self.clone();
+        let query = async move { anti_entropy.remove_stable_writes(&key, &context).await };
+
+        self.control.spawn(rondo_host::task(query)).await.ok()?
+    }
+
+    /// Asks the replicas for their stable contexts, the nearest first, until one covers some of `context`.
+    async fn remove_stable_writes(&self, key: &Key, context: &CausalContext) -> Option<CausalContext> {
+        let view = self.view()?;
+        let partition = view.partition_of(key.token());
+
+        let mut replicas = view.placement_of(partition, self.n_max()).read_set().to_vec();
+        replicas.sort_by_key(|replica| view.distance(*replica));
+
+        for replica in replicas {
+            if view.liveness(replica) != Liveness::Up {
+                continue;
+            }
+
+            let question = Question::StableContexts { partitions: vec![partition], replication: self.replication() };
+            let Some((Answer::StableContexts(contexts), _)) = self.ask(replica, &question).await else { continue };
+            let stable = contexts.into_iter().next()?;
+
+            let mut remaining = context.clone();
+            stable.settle(&mut remaining);
+            if remaining != *context {
+                return Some(remaining);
+            }
+        }
+
+        None
+    }
+
+    /// Returns the storage instances under which the members write now. No further write of this key can reach the
+    /// replicas from any other instance, so such a write is lost if none of them has it.
+    ///
+    /// Returns `None` if that is not certain, because a member keeps a hint in the key's partition or does not respond.
+    pub(crate) async fn instances_at_rest(self: &Arc<Self>, key: Key) -> Option<BTreeSet<ActorId>> {
+        let view = self.view()?;
+        let members = view.topology().members().iter().filter(|member| member.role != Role::Lost);
+        let members: Vec<NodeId> = members.map(|member| member.id).collect();
+        if members.iter().any(|member| view.liveness(*member) != Liveness::Up) {
+            return None;
+        }
+
+        let mut requests = Vec::with_capacity(members.len());
+        for member in members {
+            let question = Question::Standing(vec![view.partition_of(key.token())]);
+            let request = self.clone().ask_member(member, question);
+            requests.push(self.control.spawn(rondo_host::task(request)));
+        }
+
+        let mut instances = BTreeSet::new();
+        for request in requests {
+            let Ok(Some(Answer::Standing(standing))) = request.await else { return None };
+
+            // A hint may hold a write from an instance that has ended.
+            if !standing.hinted.is_empty() {
+                return None;
+            }
+
+            // In another topology, there may be a member that was not asked.
+            let (members_epoch, _) = standing.configuration;
+            if members_epoch != view.topology().epoch() {
+                return None;
+            }
+
+            instances.extend(standing.instances);
+        }
+
+        Some(instances)
+    }
+}
