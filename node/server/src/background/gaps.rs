@@ -1,4 +1,9 @@
-//! Tells all members of the gaps in kept changes that this node has noted (`catalogue/gaps.rs`).
+//! Tells all members about the gaps in change feeds that this node has found.
+//!
+//! After a loss of data, a bucket's change feed may no longer be valid up to some *stamp*, a position in the feed that
+//! is derived from the clock. The node that finds such a gap records it on its own disk (`catalogue/gaps.rs`). That
+//! node may be down when a client resumes the feed, so the loop here copies the gap into the bucket's entry in the
+//! catalogue, which every member has.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,24 +20,30 @@ use crate::catalogue::buckets::{Buckets, entry_fields, read_entry};
 use crate::catalogue::defaults::Defaults;
 use crate::membership::Membership;
 
-/// Pause before the gaps that are left are offered to the voters again.
+/// The pause before any remaining gaps are proposed to the voters again.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Puts the gaps of this disk into the catalogue, for as long as the process lives.
 pub(crate) async fn share(membership: Membership, buckets: Arc<Buckets>, store: Arc<Store>, worker: Worker) {
     loop {
-        let here = store.clone();
-        let Ok(mut gaps) = spawn_blocking(move || here.change_feed().unshared_gaps()).await else { return };
+        let reading_store = store.clone();
+        let Ok(mut gaps) = spawn_blocking(move || reading_store.change_feed().unshared_gaps()).await else { return };
+
         if gaps.is_empty() {
             buckets.gaps_noted.notified().await;
             continue;
         }
-        // All disks go on above such a stamp, so that of a wrong clock must stay here.
+
+        // Once a gap is in the catalogue, every node continues its feed above the gap's stamp. A stamp far in the
+        // future comes from a wrong clock, and must not spread in that way.
         gaps.retain(|_, stamp| *stamp <= store.clock().now_us().saturating_add(DRIFT_US_MAX));
+
         if !gaps.is_empty() {
-            let (_job, defaults) = (worker.job(), buckets.chosen());
+            let _job = worker.job();
+            let defaults = buckets.chosen();
+
             let edit = membership.edit(move |entries, writes| {
-                add(&gaps, &defaults.of(entries), entries, writes);
+                move_feed_starts(&gaps, &defaults.of(entries), entries, writes);
                 Ok(())
             });
             match edit.await {
@@ -40,15 +51,28 @@ pub(crate) async fn share(membership: Membership, buckets: Arc<Buckets>, store: 
                 Err(error) => tracing::debug!(%error, "the other members learn of a gap later"),
             }
         }
+
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// Lets the kept changes of these buckets begin after their gaps.
-fn add(gaps: &Gaps, defaults: &Defaults, entries: &dyn Entries, writes: &mut Writes) {
-    writes.extend(gaps.iter().filter_map(|(name, stamp)| {
+/// Adds to `writes` the catalogue entries that make each bucket's change feed begin after its gap.
+fn move_feed_starts(gaps: &Gaps, defaults: &Defaults, entries: &dyn Entries, writes: &mut Writes) {
+    let updated_entry = |name: &str, stamp: u64| {
         let mut bucket = read_entry(entries.value(name)?, defaults)?;
-        bucket.state.feed_start.as_mut().filter(|since| since.after_us < *stamp)?.after_us = *stamp;
-        Some((name.clone(), Some(Value::Object(entry_fields(&bucket, entries)).to_string())))
-    }));
+
+        let feed_start = bucket.state.feed_start.as_mut()?;
+        if feed_start.after_us >= stamp {
+            return None;
+        }
+        feed_start.after_us = stamp;
+
+        Some(Value::Object(entry_fields(&bucket, entries)).to_string())
+    };
+
+    for (name, &stamp) in gaps {
+        if let Some(entry) = updated_entry(name, stamp) {
+            writes.push((name.clone(), Some(entry)));
+        }
+    }
 }

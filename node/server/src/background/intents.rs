@@ -1,4 +1,9 @@
-//! The sweeper: resolves the intents on this disk that neither their coordinator nor a request has removed.
+//! The sweeper, which cleans up after transactions whose coordinator has failed.
+//!
+//! A transaction first writes an *intent*, a provisional version that locks the key, to each of its keys. Its
+//! coordinator normally *resolves* the intents, by committing or aborting them. If it does not, the next request for
+//! such a key does. The sweeper handles the keys that get no request: once a second it lists the intents on this disk,
+//! and resolves those that it has been seeing for too long.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,74 +22,142 @@ use crate::base::workers::Worker;
 use crate::request::drive::Driver;
 use crate::request::transaction::{Caller, Errand};
 
+/// The pause between two sweeps.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How much longer than a waiting request the sweeper lets a coordinator work. These intents hold up no client.
+/// The sweeper gives a coordinator this much longer than a blocked request would, because no client is waiting.
 const GRACE: Duration = Duration::from_secs(2);
 /// An intent that stays for this long is reported as stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
-/// The maximum number of intents that one sweep looks at. The next one goes on behind them.
+/// The maximum number of intents that one sweep lists. A later sweep continues after them.
 const INTENTS_MAX: usize = 10_000;
-/// How many are resolved at the same time.
+/// The maximum number of intents that are resolved at the same time.
 const AT_ONCE: usize = 64;
-/// The time for one of them, beside the patience of a waiter.
+/// The time limit for resolving an intent, on top of the time for which a blocked request waits for the coordinator.
 const RESOLVING_MAX: Duration = Duration::from_secs(1);
 
-/// Runs for as long as the process lives.
+/// Identifies an intent. The serial tells it from all other intents that its key has ever had.
+type IntentId = (Key, Serial);
+
+/// Sweeps for as long as the process lives.
 pub(crate) async fn sweep(driver: Arc<Driver>, worker: Worker) {
-    let (mut seen, mut after) = (BTreeMap::<(Key, Serial), Now>::new(), None::<Key>);
-    while !mutant("sweeps no intents") {
+    let mut sweeper = Sweeper { driver, worker, first_seen: BTreeMap::new(), page_after: None };
+
+    loop {
+        if mutant("sweeps no intents") {
+            return;
+        }
+
         tokio::time::sleep(INTERVAL).await;
-        let is_possible =
-            (driver.newest_view)().is_some_and(|view| view.cluster_version() >= ClusterVersion::TRANSACTIONS);
-        if !is_possible || seen.is_empty() && driver.buckets.register_factors().is_empty() {
-            continue;
-        }
-        let (_job, store, from) = (worker.job(), driver.local.store().clone(), after.clone());
-        let listing = spawn_blocking(move || store.registers().intents(from.as_ref(), INTENTS_MAX));
-        let Ok(Ok(intents)) = listing.await else {
-            worker.failed("the intents on this disk could not be read");
-            continue;
-        };
-        let (now, patience) = (driver.clock.now(), driver.patience());
-        let ids = intents.into_iter().filter(|(key, _)| owns(&driver, key)).map(|(key, lock)| (key, lock.serial));
-        seen = ids.map(|id| seen.remove_entry(&id).unwrap_or((id, now))).collect();
-        let older_than =
-            |age: Duration| Vec::from_iter(seen.iter().filter(|(_, since)| now >= **since + age).map(|(id, _)| id));
-        // An abort would only make a transaction on large values begin again.
-        let sizes = driver.local_sizes(seen.keys().map(|(key, _)| key));
-        let due = older_than(patience + GRACE + sizes.time_to_write());
-        let stuck = older_than(STUCK_AFTER + sizes.time_to_write()).len();
-        driver.transactions.count(|status| (status.intents, status.stuck_intents) = (seen.len() as u64, stuck as u64));
-        let chunks = Vec::from_iter(due.chunks(AT_ONCE).flat_map(|ids| sizes.chunks(ids.to_vec(), |id| &id.0)));
-        for some in chunks {
-            let deadline = driver.clock.now() + patience + RESOLVING_MAX;
-            let swept = join_all(some.iter().map(|(key, serial)| resolve(&driver, key, *serial, deadline))).await;
-            if swept.contains(&false) {
-                worker.failed("an intent could not be resolved, because too few replicas responded");
-            }
-        }
-        // A full page stays until all of it has had its turn.
-        if !due.is_empty() || seen.is_empty() {
-            after = due.last().filter(|_| seen.len() >= INTENTS_MAX).map(|(key, _)| key.clone());
+        if sweeper.may_find_intents() {
+            sweeper.sweep_page().await;
         }
     }
 }
 
-/// Whether the key is this node's. The rows of a partition that has moved away stay for a while.
-fn owns(driver: &Driver, key: &Key) -> bool {
+struct Sweeper {
+    driver: Arc<Driver>,
+    worker: Worker,
+    /// The intents that the last sweep listed, each with the time at which a sweep first saw it.
+    first_seen: BTreeMap<IntentId, Now>,
+    /// The key after which the next sweep lists intents. `None` is the beginning.
+    page_after: Option<Key>,
+}
+
+impl Sweeper {
+    fn may_find_intents(&self) -> bool {
+        let Some(view) = (self.driver.newest_view)() else { return false };
+        if view.cluster_version() < ClusterVersion::TRANSACTIONS {
+            return false;
+        }
+
+        // Only linearizable buckets get new intents.
+        !self.first_seen.is_empty() || !self.driver.buckets.register_factors().is_empty()
+    }
+
+    /// Lists one page of intents, and resolves those that are overdue.
+    async fn sweep_page(&mut self) {
+        let driver = &self.driver;
+        let _job = self.worker.job();
+
+        let store = driver.local.store().clone();
+        let after = self.page_after.clone();
+        let listing = spawn_blocking(move || store.registers().intents(after.as_ref(), INTENTS_MAX));
+        let Ok(Ok(intents)) = listing.await else {
+            self.worker.failed("the intents on this disk could not be read");
+            return;
+        };
+
+        let now = driver.clock.now();
+        let patience = driver.patience();
+
+        let seen_before = std::mem::take(&mut self.first_seen);
+        for (key, lock) in intents {
+            if is_replica_of(driver, &key) {
+                let id = (key, lock.serial);
+                let since = seen_before.get(&id).copied().unwrap_or(now);
+                self.first_seen.insert(id, since);
+            }
+        }
+
+        // A transaction on large values gets more time, because aborting it would only make it start again.
+        let sizes = driver.local_sizes(self.first_seen.keys().map(|(key, _)| key));
+        let overdue = self.older_than(patience + GRACE + sizes.time_to_write(), now);
+        let stuck = self.older_than(STUCK_AFTER + sizes.time_to_write(), now).len();
+
+        driver.transactions.count(|status| {
+            status.intents = self.first_seen.len() as u64;
+            status.stuck_intents = stuck as u64;
+        });
+
+        // A batch is limited both in its number of intents and in the size of their rows.
+        let batches = Vec::from_iter(overdue.chunks(AT_ONCE).flat_map(|ids| sizes.chunks(ids.to_vec(), |id| &id.0)));
+        for batch in batches {
+            let deadline = driver.clock.now() + patience + RESOLVING_MAX;
+            let resolved = join_all(batch.iter().map(|(key, serial)| resolve(driver, key, *serial, deadline))).await;
+            if resolved.contains(&false) {
+                self.worker.failed("an intent could not be resolved, because too few replicas responded");
+            }
+        }
+
+        // After a full page, the next sweep continues after the last overdue intent. A page on which nothing is overdue
+        // yet is listed again, so that each of its intents gets its turn.
+        let is_page_full = self.first_seen.len() >= INTENTS_MAX;
+        match overdue.last() {
+            Some((key, _)) if is_page_full => self.page_after = Some(key.clone()),
+            Some(_) => self.page_after = None,
+            None if self.first_seen.is_empty() => self.page_after = None,
+            None => {}
+        }
+    }
+
+    /// The intents that were first seen at least `age` ago, in key order.
+    fn older_than(&self, age: Duration, now: Now) -> Vec<&IntentId> {
+        self.first_seen.iter().filter(|(_, since)| now >= **since + age).map(|(id, _)| id).collect()
+    }
+}
+
+/// Whether this node takes the key's writes. The rows of a partition that has moved away stay on disk for a while.
+fn is_replica_of(driver: &Driver, key: &Key) -> bool {
     let n = driver.buckets.get(key.bucket()).n;
     (driver.newest_view)().is_some_and(|view| view.placement(key.token(), n).takes_writes(view.this()))
 }
 
-/// Resolves an intent that this disk has. Returns whether that has worked.
+/// Resolves an intent on this disk, and aborts its transaction if that is undecided. Returns whether it succeeded.
 async fn resolve(driver: &Arc<Driver>, key: &Key, serial: Serial, deadline: Now) -> bool {
-    // This copy may be out of date, or have a version that no majority has accepted. Even a closed bucket tells that.
+    // The local copy may be out of date, or have a version that no majority has accepted, so the key is read from its
+    // leader first. With `Caller::Restore`, that works even in a bucket that refuses clients because it has lost data.
     let mut errand = Errand { began: driver.clock.now(), deadline, trace: None, caller: Caller::Restore };
     let Ok(RegisterAnswer::Read(read)) = driver.call(Call::read(key), &errand).await else { return false };
+
     let Some(intent) = read.object.intent().filter(|intent| intent.lock.serial == serial) else {
+        // The current version does not have this intent. Settling the key gives all replicas that version.
         return driver.clone().settle(key.clone(), 0).await.is_ok();
     };
+
+    // A restore would take a transaction's missing primary for gone. The sweeper must follow the rules for clients.
     errand.caller = Caller::Client;
     reached("intents swept");
-    matches!(driver.resolve(key, &intent.lock, Manner::Aborting, &errand).await, Progress::Resolved)
+
+    let progress = driver.resolve(key, &intent.lock, Manner::Aborting, &errand).await;
+    matches!(progress, Progress::Resolved)
 }

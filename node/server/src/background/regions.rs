@@ -1,7 +1,9 @@
-//! What a node must know of the regions before one goes away: which buckets have data there, and whether this node reaches it.
+//! Keeps track of two things that a node needs to know when a region becomes unavailable: which buckets have data
+//! there, and whether this node can reach the region. Health checks, the status and backups read the results.
 //!
-//! Gossip tells neither. It takes a member for up as long as a third region reaches it. So once a second, a node asks one member of
-//! each region which buckets it has. A cluster without regions does nothing of this.
+//! Gossip tells neither, because it considers a member up as long as a third region can reach it. So once a second,
+//! this node polls one member of each region for its *holdings*, the names of the buckets on its disk. A cluster
+//! without regions does not poll.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,24 +22,24 @@ use crate::control::PeerControl;
 use crate::control::messages::OverviewMessage;
 use crate::membership::Membership;
 
-/// Pause between two turns of questions.
+/// The pause between two polls.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A region is silent after this many turns without an answer.
-const SILENT_TURNS: u32 = 4;
+/// A region is silent once it has missed this many polls in a row.
+const SILENT_AFTER_POLLS: u32 = 4;
 /// Maximum number of buckets that a member names.
 const BUCKETS_MAX: usize = 256;
 
-/// Asks the regions. Each node has one.
+/// Polls the regions. Each node has one.
 pub(crate) struct RegionWatch {
     store: Arc<Store>,
     membership: Membership,
     peers: Arc<PeerControl>,
     data: Mutex<KnownData>,
-    /// For each other region, the number of turns since its last answer.
-    unanswered: Mutex<BTreeMap<String, u32>>,
+    /// For each other region, the number of polls since its last response.
+    missed_polls: Mutex<BTreeMap<String, u32>>,
 }
 
-/// The buckets that each member had when it last told this node, also if it is away by now.
+/// The buckets that each member last reported. A member's entry stays while it is down.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KnownData(BTreeMap<NodeId, Holdings>);
 
@@ -47,89 +49,126 @@ impl KnownData {
         self.0.values().flat_map(|holdings| &holdings.buckets).map(String::as_str).collect()
     }
 
-    /// Whether these are all the buckets with data, among those with such replicas. Half of each partition's replicas must have told.
+    /// Whether [`buckets`](Self::buckets) has every bucket with data, among the buckets whose replicas are placed as
+    /// `quorums` says. For that, at least half of each partition's replicas must have reported a complete list.
     pub(crate) fn covers(&self, view: &View, quorums: Quorums) -> bool {
         view.partitions().all().all(|partition| {
             let replicas = quorums.placement(view, partition).read_set();
-            let told = replicas.iter().filter(|replica| self.0.get(replica).is_some_and(|holdings| !holdings.has_more));
-            2 * told.count() >= replicas.len()
+            let complete_lists = replicas.iter().filter(|replica| self.has_complete_list(**replica)).count();
+            2 * complete_lists >= replicas.len()
         })
+    }
+
+    fn has_complete_list(&self, node: NodeId) -> bool {
+        self.0.get(&node).is_some_and(|holdings| !holdings.has_more)
     }
 }
 
 impl RegionWatch {
     pub(crate) fn new(store: Arc<Store>, membership: Membership, peers: Arc<PeerControl>) -> Arc<Self> {
-        Arc::new(Self { store, membership, peers, data: Mutex::default(), unanswered: Mutex::default() })
+        Arc::new(Self { store, membership, peers, data: Mutex::default(), missed_polls: Mutex::default() })
     }
 
-    /// The buckets that have data, as far as this node has heard. Only a cluster with regions keeps track of that.
+    /// The buckets that have data, as far as this node has heard. Only a cluster with regions keeps track of them.
     pub(crate) fn data(&self) -> KnownData {
         self.data.lock().clone()
     }
 
-    /// What a member has told last.
+    /// What a member last reported.
     pub(crate) fn holdings(&self, node: NodeId) -> Option<Holdings> {
         self.data.lock().0.get(&node).cloned()
     }
 
-    /// The other regions that have not answered for some seconds.
+    /// The other regions that have not responded for some seconds.
     pub(crate) fn silent(&self) -> Vec<String> {
-        self.unanswered
-            .lock()
-            .iter()
-            .filter(|(_, turns)| **turns >= SILENT_TURNS)
-            .map(|(name, _)| name.clone())
-            .collect()
+        let missed_polls = self.missed_polls.lock();
+        let silent = missed_polls.iter().filter(|(_, missed)| **missed >= SILENT_AFTER_POLLS);
+        silent.map(|(region, _)| region.clone()).collect()
     }
 
-    /// Asks for as long as the process lives.
+    /// Polls for as long as the process lives.
     pub(crate) async fn run(self: Arc<Self>, worker: Worker) {
-        for turn in 0..usize::MAX {
+        for poll_number in 0..usize::MAX {
             let view = self.membership.now().view.clone();
+
+            // Only a cluster with regions has replica slots, which the topology calls places.
             if let Some(view) = view.filter(|view| !view.topology().places().is_empty()) {
                 self.data.lock().0.retain(|node, _| view.topology().member(*node).is_some());
-                worker.work(async { tokio::join!(self.read_own(&view), self.ask_others(&view, turn)) }).await;
+
+                let polling = async { tokio::join!(self.read_own_holdings(&view), self.poll(&view, poll_number)) };
+                worker.work(polling).await;
             }
+
             tokio::time::sleep(INTERVAL).await;
         }
     }
 
-    async fn read_own(&self, view: &View) {
+    async fn read_own_holdings(&self, view: &View) {
         let store = self.store.clone();
-        let read = spawn_blocking(move || store.buckets().names(None, BUCKETS_MAX)).await;
-        let buckets = read.ok().and_then(Result::ok);
-        let has_more = buckets.as_ref().is_none_or(|buckets| buckets.len() == BUCKETS_MAX);
-        self.data.lock().0.insert(view.this(), Holdings { buckets: buckets.unwrap_or_default(), has_more });
-    }
+        let names = spawn_blocking(move || store.buckets().names(None, BUCKETS_MAX)).await;
 
-    async fn ask_others(&self, view: &View, turn: usize) {
-        let regions = view.topology().regions();
-        let asked = Vec::from_iter(regions.iter().flat_map(|region| self.due(view, region, turn)));
-        let asking = self.peers.ask_each(asked.iter().copied(), |peers, node| async move {
-            Some((node, peers.send::<OverviewMessage>(node, &Question::Holdings).await?))
-        });
-        let answers = BTreeMap::from_iter(asking.join_all().await.into_iter().flatten());
-        // The answer of an earlier release is empty.
-        let told = answers.iter().filter_map(|(node, answer)| Some((*node, decode::<Option<Holdings>>(answer)??)));
-        self.data.lock().0.extend(told);
-        let mut unanswered = self.unanswered.lock();
-        let turns = |region: &str| match answers.keys().any(|node| view.region(*node) == Some(region)) {
-            true => 0,
-            false => unanswered.get(region).map_or(1, |turns| turns.saturating_add(1)),
+        let holdings = match names {
+            Ok(Ok(buckets)) => Holdings { has_more: buckets.len() == BUCKETS_MAX, buckets },
+            _ => Holdings { has_more: true, buckets: Vec::new() },
         };
-        let others = regions.into_iter().filter(|region| view.region(view.this()) != Some(region));
-        *unanswered = others.map(|region| (region.into(), turns(region))).collect();
+        self.data.lock().0.insert(view.this(), holdings);
     }
 
-    /// The members of a region to ask: the one whose turn it is, those that have told nothing yet, and all after a turn
-    /// without an answer.
-    fn due(&self, view: &View, region: &str, turn: usize) -> Vec<NodeId> {
+    /// Asks some members of every region for their holdings, and counts the regions from which none responds.
+    async fn poll(&self, view: &View, poll_number: usize) {
+        let regions = view.topology().regions();
+        let members = Vec::from_iter(regions.iter().flat_map(|region| self.members_to_poll(view, region, poll_number)));
+
+        let requests = self.peers.ask_each(members.iter().copied(), |peers, node| async move {
+            let response = peers.send::<OverviewMessage>(node, &Question::Holdings).await?;
+            Some((node, response))
+        });
+        let responses = BTreeMap::from_iter(requests.join_all().await.into_iter().flatten());
+
+        // An earlier release sends an empty response, which still shows that its region is reachable.
+        let reported = responses.iter().filter_map(|(node, response)| {
+            let holdings = decode::<Option<Holdings>>(response).flatten()?;
+            Some((*node, holdings))
+        });
+        self.data.lock().0.extend(reported);
+
+        // The map is built anew, so that it forgets the regions that no longer exist.
+        let mut missed_polls = self.missed_polls.lock();
+        let missed_before = std::mem::take(&mut *missed_polls);
+
+        for region in regions {
+            if view.region(view.this()) == Some(region) {
+                continue;
+            }
+
+            let has_responded = responses.keys().any(|node| view.region(*node) == Some(region));
+            let missed_so_far = missed_before.get(region).copied().unwrap_or(0);
+            let missed = if has_responded { 0 } else { missed_so_far.saturating_add(1) };
+            missed_polls.insert(region.into(), missed);
+        }
+    }
+
+    /// Chooses the members of a region to ask in this poll.
+    fn members_to_poll(&self, view: &View, region: &str, poll_number: usize) -> Vec<NodeId> {
+        let is_candidate = |node: &NodeId| *node != view.this() && view.liveness(*node) != Liveness::Down;
         let members = view.topology().members_in(region).map(|member| member.id);
-        let members =
-            Vec::from_iter(members.filter(|&node| node != view.this() && view.liveness(node) != Liveness::Down));
-        let (is_in_doubt, count) = (self.unanswered.lock().get(region).is_some_and(|turns| *turns > 0), members.len());
-        let is_due =
-            |(at, node): &(usize, NodeId)| is_in_doubt || *at == turn % count || self.holdings(*node).is_none();
-        members.into_iter().enumerate().filter(is_due).map(|(_, node)| node).collect()
+        let candidates = Vec::from_iter(members.filter(is_candidate));
+
+        // After a poll without a response, all members are asked.
+        let missed_last_poll = self.missed_polls.lock().get(region).is_some_and(|missed| *missed > 0);
+        if missed_last_poll {
+            return candidates;
+        }
+
+        // Otherwise the members take turns, but one that has never reported is asked every time.
+        let mut chosen = Vec::new();
+        for (index, &node) in candidates.iter().enumerate() {
+            let has_turn = index == poll_number % candidates.len();
+            if has_turn || self.holdings(node).is_none() {
+                chosen.push(node);
+            }
+        }
+
+        chosen
     }
 }

@@ -1,5 +1,9 @@
-//! Goes through all files in the background. A pass first erases deleted values, and then reads and checks the tables.
-//! `antientropy/src/scrub.rs` decides when. The store repairs damage.
+//! The scrub goes through all of this node's tables in the background, so that damage is found in rows that no client
+//! reads, while other replicas still have them.
+//!
+//! A *pass* has two phases. The *erasure* removes deleted, expired and overwritten values from the files. The check
+//! then reads and verifies every table, and the store repairs any damage. Both phases advance in small steps, and the
+//! state machine [`Scrub`] (`antientropy/src/scrub.rs`) decides when each step is due.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,11 +30,11 @@ const LAST_ERASURE: &str = "erased";
 /// The part of a pass that the next step belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
+    /// The next step starts a new pass.
     Beginning,
-    /// The time is in µs since 1970.
-    Erasing {
-        began_us: u64,
-    },
+    /// Deleted values are being erased, since this time in µs since 1970.
+    Erasing { began_us: u64 },
+    /// The tables are being read and verified.
     Checking,
 }
 
@@ -40,10 +44,11 @@ pub struct Scrubber {
     clock: Clock,
     pace: Arc<Pace>,
     machine: Mutex<Scrub>,
+    /// Wakes the loop when an operator requests a pass.
     requested: Notify,
-    /// End of the last complete pass, µs since 1970; 0: never.
+    /// When the last complete pass ended, in µs since 1970, or 0 if there was none.
     last_complete_us: AtomicU64,
-    /// Beginning of the last complete erasure, likewise.
+    /// When the last complete erasure began, in µs since 1970, or 0 if there was none.
     erased_before_us: AtomicU64,
     erasure_error: Mutex<Option<String>>,
 }
@@ -66,15 +71,17 @@ pub struct ScrubStatus {
 }
 
 impl Scrubber {
-    /// Creates a scrubber that is idle until [`run`](Self::run) is called. A pass takes this number of days; 0: on
-    /// request only.
+    /// Creates a scrubber that is idle until [`run`](Self::run) is called. A pass takes this number of days. With
+    /// 0 days, passes run only on request.
     pub(crate) fn new(days: u32, store: Arc<Store>, clock: Clock, pace: Arc<Pace>) -> Arc<Self> {
         // A record that cannot be read counts as missing. The next pass then ends a little later.
-        let last_us = saved_time(&store, LAST_PASS);
-        let since_last = last_us.map(|last| Duration::from_micros(SystemClock.now_us().saturating_sub(last)));
-        let machine = Mutex::new(Scrub::new(days, since_last, clock.now()));
-        let last_complete_us = last_us.unwrap_or_default().into();
-        let erased_before_us = saved_time(&store, LAST_ERASURE).unwrap_or_default().into();
+        let last_pass_us = saved_time(&store, LAST_PASS);
+        let since_last_pass = last_pass_us.map(|last| Duration::from_micros(SystemClock.now_us().saturating_sub(last)));
+        let machine = Mutex::new(Scrub::new(days, since_last_pass, clock.now()));
+
+        let last_complete_us = AtomicU64::new(last_pass_us.unwrap_or(0));
+        let erased_before_us = AtomicU64::new(saved_time(&store, LAST_ERASURE).unwrap_or(0));
+
         Arc::new(Self {
             store,
             clock,
@@ -89,17 +96,20 @@ impl Scrubber {
 
     /// Registers the metrics of the scrub.
     pub(crate) fn register_metrics(self: &Arc<Self>, metrics: &Metrics) {
-        let (checked, left) = (self.clone(), self.clone());
+        let scrubber = self.clone();
         let help = "Bytes of tables read and checked in the background";
-        metrics.register_total("scrub_checked_bytes", help, move || checked.status().checked_bytes);
+        metrics.register_total("scrub_checked_bytes", help, move || scrubber.status().checked_bytes);
+
+        let scrubber = self.clone();
         let help = "Bytes that the current pass over the tables has not read yet";
-        let read = move || left.status().left_bytes.unwrap_or_default() as f64;
-        metrics.register_gauge("scrub_left_bytes", help, None, read);
+        let left_bytes = move || scrubber.status().left_bytes.unwrap_or_default() as f64;
+        metrics.register_gauge("scrub_left_bytes", help, None, left_bytes);
     }
 
-    /// Runs for as long as the process lives.
+    /// Takes each step when it is due, for as long as the process lives.
     pub(crate) async fn run(self: Arc<Self>, worker: Worker) {
         let mut phase = Phase::Beginning;
+
         loop {
             let wake_at = self.machine.lock().wake_at();
             let due = async {
@@ -108,8 +118,10 @@ impl Scrubber {
                     None => std::future::pending().await,
                 }
             };
+
             tokio::select! {
                 biased;
+                // A request has changed the schedule, so the loop reads it again.
                 () = self.requested.notified() => {}
                 () = due => {
                     self.pace.before_page(Duration::ZERO).await;
@@ -119,16 +131,18 @@ impl Scrubber {
         }
     }
 
+    /// Takes one step of the pass, and reports its result to the state machine.
     async fn step(&self, phase: &mut Phase, worker: &Worker) {
         self.machine.lock().on_begin();
-        let read = self.erase_or_check(phase, worker).await;
-        match read {
-            Ok(read) => {
-                if read.left_bytes == 0 {
+
+        match self.erase_or_check(phase, worker).await {
+            Ok(progress) => {
+                let is_pass_complete = progress.left_bytes == 0;
+                if is_pass_complete {
                     *phase = Phase::Beginning;
                     self.save_time(LAST_PASS, &self.last_complete_us, SystemClock.now_us()).await;
                 }
-                self.machine.lock().on_read(read, self.clock.now());
+                self.machine.lock().on_read(progress, self.clock.now());
             }
             Err(error) => {
                 tracing::warn!(%error, "the scrub could not read the disk");
@@ -138,6 +152,7 @@ impl Scrubber {
         }
     }
 
+    /// Does the disk work of one step. The step that ends the erasure also begins the check.
     async fn erase_or_check(&self, phase: &mut Phase, worker: &Worker) -> Result<ScrubProgress, EngineError> {
         if *phase == Phase::Beginning {
             *phase = Phase::Erasing { began_us: SystemClock.now_us() };
@@ -166,6 +181,7 @@ impl Scrubber {
                 self.save_time(LAST_ERASURE, &self.erased_before_us, began_us).await;
                 0
             }
+            // After the erasure, the check still has to read all tables.
             Ok(left_bytes) => left_bytes + self.store.recovery().table_bytes(),
             // The pass goes on, because a disk that is full or damaged needs its check all the more.
             Err(error) => {
@@ -177,11 +193,14 @@ impl Scrubber {
         }
     }
 
-    /// Shows a time once it is on disk, so that a restart does not take it back.
+    /// Stores a time in the record `name`, and then in `shown`, which the status reads. In that order, a restart cannot
+    /// take back a time that the status has shown, unless the record could not be written.
     async fn save_time(&self, name: &str, shown: &AtomicU64, time_us: u64) {
+        let record = time_us.to_le_bytes().to_vec().into();
         let (sender, saved) = oneshot::channel();
-        let note = time_us.to_le_bytes().to_vec().into();
-        let result = match self.store.put_meta(name, note, Box::new(move |result| drop(sender.send(result)))) {
+        let done = Box::new(move |result| drop(sender.send(result)));
+
+        let result = match self.store.put_meta(name, record, done) {
             Ok(()) => saved.await.unwrap_or(Err(EngineError::Closed)),
             Err(error) => Err(error),
         };
@@ -192,7 +211,7 @@ impl Scrubber {
         shown.store(time_us, Ordering::Relaxed);
     }
 
-    /// Starts to read everything at once, without pauses.
+    /// Starts a pass immediately, and runs it without the scheduled pauses.
     pub fn request_pass(&self) {
         self.machine.lock().request_pass(self.clock.now());
         self.requested.notify_one();
@@ -203,6 +222,7 @@ impl Scrubber {
         let machine = self.machine.lock();
         let last_us = self.last_complete_us.load(Ordering::Relaxed);
         let erased_before_us = self.erased_before_us.load(Ordering::Relaxed);
+
         ScrubStatus {
             is_requested: machine.is_requested(),
             last_complete_us: Some(last_us).filter(|&last| last > 0),
@@ -214,7 +234,9 @@ impl Scrubber {
     }
 }
 
+/// Reads a time that [`Scrubber::save_time`] has stored. Returns `None` if the record is missing or unreadable.
 fn saved_time(store: &Store, name: &str) -> Option<u64> {
-    let note = store.get_meta(name).ok()??;
-    Some(u64::from_le_bytes(note[..].try_into().ok()?))
+    let Ok(Some(record)) = store.get_meta(name) else { return None };
+    let bytes = record[..].try_into().ok()?;
+    Some(u64::from_le_bytes(bytes))
 }
