@@ -1,5 +1,17 @@
-//! Backups (docs/decisions/0037-backups.md): any node passes a request for a page on to a replica of the partition,
-//! which sends its rows. Every node notes the last complete backup.
+//! The cluster's side of a backup (docs/decisions/0037-backups.md).
+//!
+//! A backup is written by `rondo backup`, or by a node itself (`backup/job.rs`). This *writer* copies each partition in
+//! *pages* of rows, and may request a page from any node. That node passes the request on to one replica of the
+//! partition, the *source*. Before its first page, the source *catches up*: it fetches what the other replicas have, so
+//! that its rows include every write that a majority has acknowledged.
+//!
+//! This file defines [`Backups`], which the HTTP server calls, and the requests that nodes send each other. It also
+//! chooses the source of each page. The submodules do the rest:
+//!
+//! - `source` catches up and reads pages. `survey` catches up in many partitions at once.
+//! - `gaps` finds the regions that are out of reach. Requests list them as `without`, and their members are not asked.
+//! - `snapshot`, `marks` and `hold` keep a backup from containing half of a transaction, or detect that it may.
+//! - `last` records the last complete backup, `progress` follows a running one, and `check` reports problems.
 
 mod check;
 mod gaps;
@@ -40,27 +52,28 @@ use hold::Holds;
 use job::JobState;
 pub use job::{BackupJob, BackupJobError};
 use last::{Last, Noted};
-use progress::AskedPartitions;
-use snapshot::{Snapshots, Step};
+use progress::RequestedPartitions;
+use snapshot::{SnapshotStep, Snapshots};
 use source::HintCursor;
 
 /// The record of the last complete backup in the data directory.
 pub(crate) const FILE: &str = "backup.json";
-/// How long the source of a partition's first page may be silent. It may have to fetch much from the other replicas before, and
-/// earlier releases do not report that they are at work.
+/// How long the source of a partition's first page may be silent. It may first have to fetch much from the other
+/// replicas, and earlier releases do not report that they are still working.
 const FIRST_PAGE_LIMIT: Duration = Duration::from_secs(120);
-/// The same for a further page, which may have to be read from disk.
+/// How long the source of a later page may be silent. The page may have to be read from disk.
 const PAGE_LIMIT: Duration = Duration::from_secs(30);
-/// The longest work on one page or survey. What the node has fetched stays, so another attempt needs less time.
+/// The longest time that a node works on one page or survey. It keeps the rows that it has fetched, so another attempt
+/// needs less time.
 const WORK_MAX: Duration = Duration::from_secs(3_600);
 /// Maximum number of pages that a node reads at the same time. A backup asks for two.
 const PAGES_MAX: usize = 8;
 /// How often work on a page or a survey checks whether the disk hangs.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Time limit for other answers.
-const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+/// Time limit for the requests between nodes that transfer no rows.
+const RESPONSE_LIMIT: Duration = Duration::from_secs(2);
 
-/// Why there is no page. The backup can go on later, or with another replica.
+/// Why a node cannot serve a request of a backup. The backup can continue later, or with another replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum BackupError {
     /// This node does not serve requests yet.
@@ -113,41 +126,47 @@ impl ControlMessage for BackupMessage {
     type Response = RawPayload;
 }
 
-/// A question about backups. These types are the wire format (postcard).
+/// A request that one node sends another about backups. It is encoded with postcard, so the order of the variants is
+/// part of the wire format.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Question {
-    /// Asks a replica for a page of its rows. The answer is a `Result<Bytes, BackupError>` with a
+    /// Asks a replica for a page of its rows. The response is a `Result<Bytes, BackupError>` with a
     /// [`Page`](rondo_api::backup::Page).
     Page(PartitionId, PageRequest),
-    /// Asks for the hints of a partition. The answer is an `Option<HintedRows>`.
+    /// Asks for the hints of a partition. The response is an `Option<HintedRows>`.
     Hints(PartitionId, Option<HintCursor>),
-    /// Tells the last complete backup, and asks for it. The answer is an `Option<Noted>`.
+    /// Sends the sender's record of the last complete backup, and asks for the receiver's. The response is an
+    /// `Option<Noted>`.
     Last(Option<Noted>),
-    /// Asks a replica to catch up in these partitions. The answer is a `Vec<Option<Surveyed>>`. Since cluster version 8.
+    /// Asks a replica to catch up in these partitions. The response is a `Vec<Option<Surveyed>>`. Since cluster
+    /// version 8.
     Survey(Vec<PartitionId>),
-    /// Asks for the hints of several partitions. The cursor is in the first one. The answer is an `Option<(usize, HintedRows)>`,
-    /// with the number of partitions that are done. Since cluster version 8.
+    /// Asks for the hints of several partitions. The cursor is in the first one. The response is an
+    /// `Option<(usize, HintedRows)>`, with the number of partitions that are done. Since cluster version 8.
     ManyHints(Vec<PartitionId>, Option<HintCursor>),
     /// Like `Page`, without the members of these regions. Since cluster version 9.
     PageWithout(PartitionId, PageRequest, Vec<String>),
     /// Like `Survey`, without the members of these regions. Since cluster version 9.
     SurveyWithout(Vec<PartitionId>, Vec<String>),
-    /// Changes a hold, and asks for the mark. The answer is an `Option<OwnMark>`. Since cluster version 9.
+    /// Changes a hold on transactions, and asks what the receiver has seen of transactions. The response is an
+    /// `Option<OwnMark>`. Since cluster version 9.
     Mark(Hold),
-    /// Asks for the holds in force. The answer is a `Vec<(u64, Duration)>` with the time that each has left. Since cluster version 9.
+    /// Asks for the holds in force. The response is a `Vec<(u64, Duration)>` with the time that each has left. Since
+    /// cluster version 9.
     Holds,
-    /// Like `Last`, but the answer is an `Option<Last>`. Since cluster version 10.
+    /// Like `Last`, but the response is an `Option<Last>`. Since cluster version 10.
     LastWithConsistency(Option<Last>),
-    /// Asks for a step of the snapshot with this id. The answer is an `Option<Standing>`. Since release 0.5.0, like
+    /// Asks for a step of the snapshot with this id. The response is an `Option<Standing>`. Since release 0.5.0, like
     /// those below.
-    Snapshot(u64, Step),
+    Snapshot(u64, SnapshotStep),
     /// Like `PageWithout`, with the registers of the snapshot with this id.
     PageOfSnapshot(PartitionId, PageRequest, Vec<String>, u64),
-    /// Asks for rows of the snapshot with this id. The answer is an `Option<Differing>`.
-    SnapshotRows(u64, Vec<snapshot::rows::Wanted>),
+    /// Asks for rows of the snapshot with this id. The response is an `Option<Differing>`.
+    SnapshotRows(u64, Vec<snapshot::rows::WantedRow>),
 }
 
 impl Question {
+    /// Whether the receiver may need long to respond. It must respond to the other requests promptly or not at all.
     fn may_take_long(&self) -> bool {
         match self {
             Self::Page(..)
@@ -163,19 +182,20 @@ impl Question {
     }
 }
 
-/// The part of this node in the cluster's backups.
+/// This node's part in the cluster's backups.
 pub struct Backups {
     parts: BackupParts,
     /// The runtime of the control thread, to which the connections belong.
     control: Handle,
+    /// The last complete backup that this node knows of.
     last: Mutex<Option<Last>>,
     /// Limits the pages that this node reads at the same time.
     pages: Semaphore,
     /// What a running backup has asked this node for.
-    asked: Mutex<AskedPartitions>,
+    requested: Mutex<RequestedPartitions>,
     /// The backup that this node writes itself.
     job: Mutex<JobState>,
-    /// What a backup or a restore has told this node since the last backup.
+    /// A problem that a backup or a restore has reported to this node since the last backup.
     finding: Mutex<Option<Finding>>,
     /// The backups for which transactions wait.
     holds: Arc<Holds>,
@@ -185,7 +205,7 @@ pub struct Backups {
 
 /// The components that [`Backups`] needs.
 pub(crate) struct BackupParts {
-    /// Keeps the note of the last backup.
+    /// Stores the record of the last backup.
     pub(crate) directory: Arc<DataDirectory>,
     /// The local store.
     pub(crate) store: Arc<Store>,
@@ -223,49 +243,52 @@ impl Backups {
                 members");
             None
         });
-        let last = Mutex::new(last);
-        let pages = Semaphore::new(PAGES_MAX);
-        let (asked, job, holds) = (Mutex::default(), Mutex::default(), Holds::new(parts.clock, metrics));
+        let holds = Holds::new(parts.clock, metrics);
+
         let backups = Arc::new(Self {
             parts,
             control: Handle::current(),
-            last,
-            pages,
-            asked,
-            job,
+            last: Mutex::new(last),
+            pages: Semaphore::new(PAGES_MAX),
+            requested: Mutex::default(),
+            job: Mutex::default(),
             finding: Mutex::default(),
             holds,
             snapshots: Mutex::default(),
         });
-        let read = backups.clone();
+
+        let for_gauge = backups.clone();
         let help = "When the last complete backup began, since 1970; 0 if there is none";
         let unit = Some(prometheus_client::registry::Unit::Seconds);
-        metrics.register_gauge("last_backup_timestamp", help, unit, move || read.last_seconds());
+        metrics.register_gauge("last_backup_timestamp", help, unit, move || for_gauge.last_started_seconds());
+
         backups
     }
 
-    fn last_seconds(&self) -> f64 {
-        let began = |noted: &Last| noted.backup.started_seconds();
-        self.last.lock().as_ref().and_then(began).unwrap_or_default() as f64
+    /// When the last complete backup began, in seconds since 1970. Zero if there is none.
+    fn last_started_seconds(&self) -> f64 {
+        let started = self.last.lock().as_ref().and_then(|last| last.backup.started_seconds());
+        started.unwrap_or_default() as f64
     }
 
     /// The part of a running backup that goes through this node.
     pub(crate) fn share(&self) -> Option<BackupShare> {
-        self.asked.lock().share(self.parts.clock.now())
+        self.requested.lock().share(self.parts.clock.now())
     }
 
-    /// Whether a page or a survey that has taken this long is still worth waiting for. It waits only for this node's disk, and for
-    /// transfers that time out when they make no progress.
+    /// Whether a page or a survey that has taken this long is still worth waiting for. Such work waits only for this
+    /// node's disk, and for transfers that time out when they make no progress.
     pub fn is_at_work(&self, waited: Duration) -> bool {
         waited < WORK_MAX && self.view().is_ok_and(|view| !view.is_stuck(view.this()))
     }
 
-    /// The same for the question of another node. Some questions must be answered promptly or not at all.
+    /// Like [`is_at_work`](Self::is_at_work), for the encoded request of another node.
     pub(crate) fn is_at_work_on(&self, question: &[u8], waited: Duration) -> bool {
         decode(question).is_some_and(|question: Question| question.may_take_long()) && self.is_at_work(waited)
     }
 
-    /// Gives up work that needs this node's disk once that hangs, so that the backup turns to another replica.
+    /// Runs work that needs this node's disk. Returns `None` once the disk hangs, so that the backup turns to another
+    /// replica.
     async fn unless_disk_hangs<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let until_hung = async {
             while !self.parts.membership.health.verdict().has_hung_disk() {
@@ -295,27 +318,32 @@ impl Backups {
         if partition.0 > last {
             return Err(BackupError::NoSuchPartition { last });
         }
-        self.asked.lock().note(partition, self.parts.clock.now());
+
+        self.requested.lock().note(partition, self.parts.clock.now());
         let sources = self.sources(&view, partition, &request.without);
-        // The replica may have gone since the survey.
+
+        // A replica that the request names has already caught up. But it may have gone since the survey.
         request.source = request.source.filter(|source| sources.contains(&NodeId(*source)));
         if let Some(source) = request.source {
-            match self.page_of(&view, NodeId(source), partition, request.clone()).await {
+            match self.page_from(&view, NodeId(source), partition, request.clone()).await {
+                // Another replica may still hold the snapshot.
                 Err(BackupError::SnapshotLost) => request.source = None,
-                page => return page,
+                result => return result,
             }
         }
-        match self.first_page_of(&view, &sources, partition, &request).await {
-            // The backup goes on, and learns from the page that it may not be consistent.
+
+        match self.page_from_any(&view, &sources, partition, &request).await {
+            // The backup continues without the snapshot, and learns from the page that it may not be consistent.
             Err(BackupError::SnapshotLost) => {
-                self.first_page_of(&view, &sources, partition, &PageRequest { snapshot: None, ..request }).await
+                request.snapshot = None;
+                self.page_from_any(&view, &sources, partition, &request).await
             }
-            page => page,
+            result => result,
         }
     }
 
     /// Returns the page of the first replica that can send it.
-    async fn first_page_of(
+    async fn page_from_any(
         self: &Arc<Self>,
         view: &View,
         sources: &[NodeId],
@@ -323,28 +351,43 @@ impl Backups {
         request: &PageRequest,
     ) -> Result<Bytes, BackupError> {
         let mut failure = None;
+
         for &source in sources {
-            match self.page_of(view, source, partition, request.clone()).await {
+            match self.page_from(view, source, partition, request.clone()).await {
                 Ok(page) => return Ok(page),
+                // This error takes precedence, because the caller can then try again without the snapshot.
                 Err(BackupError::SnapshotLost) => failure = Some(BackupError::SnapshotLost),
-                // The first one knows best.
-                Err(error) => drop(failure.get_or_insert(error)),
+                // Otherwise the error of the preferred source is reported.
+                Err(error) if failure.is_none() => failure = Some(error),
+                Err(_) => {}
             }
         }
-        Err(failure.unwrap_or_else(|| self.too_few(view, partition, self.parts.buckets.n_min(), &[])))
+
+        match failure {
+            Some(error) => Err(error),
+            None => Err(self.too_few_replicas(view, partition, self.parts.buckets.n_min(), &[])),
+        }
     }
 
-    /// The live replicas that have the rows of every bucket, `without` some regions. This node comes first, then its region:
-    /// a replica in another one may not reach all the regions that this node does.
+    /// The possible sources of a partition, best first: the live replicas that have the rows of every bucket, outside
+    /// the regions in `without`.
     fn sources(&self, view: &View, partition: PartitionId, without: &[String]) -> Vec<NodeId> {
-        let replicas = gaps::common_replicas(view, partition, &self.parts.buckets.in_force(), without).into_iter();
-        let mut live: Vec<NodeId> = replicas.filter(|&replica| view.liveness(replica) != Liveness::Down).collect();
-        let is_abroad = |replica| view.region(replica) != view.region(view.this());
-        live.sort_by_key(|&replica| (replica != view.this(), view.liveness(replica), is_abroad(replica)));
+        let replicas = gaps::common_replicas(view, partition, &self.parts.buckets.in_force(), without);
+        let mut live: Vec<NodeId> =
+            replicas.into_iter().filter(|&replica| view.liveness(replica) != Liveness::Down).collect();
+
+        // This node comes first, then its region. A replica in another region may not reach all the regions that this
+        // node reaches.
+        live.sort_by_key(|&replica| {
+            let is_other_node = replica != view.this();
+            let is_in_other_region = view.region(replica) != view.region(view.this());
+            (is_other_node, view.liveness(replica), is_in_other_region)
+        });
         live
     }
 
-    async fn page_of(
+    /// Returns a page from this source, which may be this node.
+    async fn page_from(
         self: &Arc<Self>,
         view: &View,
         source: NodeId,
@@ -354,52 +397,69 @@ impl Backups {
         if source == view.this() {
             return self.own_page(partition, request).await;
         }
-        let limit = if request.source.is_none() { FIRST_PAGE_LIMIT } else { PAGE_LIMIT };
-        let question = match (request.without.clone(), request.snapshot) {
-            (without, Some(id)) => Question::PageOfSnapshot(partition, request, without, id),
-            (without, None) if without.is_empty() => Question::Page(partition, request),
-            (without, None) => Question::PageWithout(partition, request, without),
+
+        let must_catch_up = request.source.is_none();
+        let limit = if must_catch_up { FIRST_PAGE_LIMIT } else { PAGE_LIMIT };
+
+        // Use the oldest variant that can carry the request, because earlier releases do not know the later ones.
+        let without = request.without.clone();
+        let question = match request.snapshot {
+            Some(id) => Question::PageOfSnapshot(partition, request, without, id),
+            None if without.is_empty() => Question::Page(partition, request),
+            None => Question::PageWithout(partition, request, without),
         };
-        let answer = self.ask(source, &question, limit).await;
-        answer.unwrap_or_else(|| Err(interrupted(view, partition, source, "is not responding")))
+
+        let response = self.ask(source, &question, limit).await;
+        response.unwrap_or_else(|| Err(interrupted(view, partition, source, "is not responding")))
     }
 
+    /// Sends a request to another node. Returns `None` if no response of type `T` arrives in time.
     async fn ask<T: DeserializeOwned>(&self, node: NodeId, question: &Question, limit: Duration) -> Option<T> {
-        decode(&self.parts.peers.send_within::<BackupMessage>(node, question, limit).await?)
+        let response = self.parts.peers.send_within::<BackupMessage>(node, question, limit).await?;
+        decode(&response)
     }
 
-    /// Answers a question of another node.
+    /// Serves the request of another node, and returns the encoded response.
     pub(crate) async fn answer(self: &Arc<Self>, question: Question) -> Vec<u8> {
-        let backups = self.clone();
         // A page may need the connections of the control thread.
-        let answering = self.control.spawn(rondo_host::task(async move {
-            match question {
-                Question::Page(partition, request) => encode(&backups.own_page(partition, request).await),
-                Question::Hints(partition, from) => {
-                    encode(&backups.own_hints(vec![partition], from).await.map(|(_, page)| page))
-                }
-                Question::ManyHints(partitions, from) => encode(&backups.own_hints(partitions, from).await),
-                Question::Survey(partitions) => encode(&backups.own_survey(partitions, &[]).await.unwrap_or_default()),
-                Question::PageWithout(partition, request, without) => {
-                    encode(&backups.own_page(partition, PageRequest { without, ..request }).await)
-                }
-                Question::SurveyWithout(partitions, without) => {
-                    encode(&backups.own_survey(partitions, &without).await.unwrap_or_default())
-                }
-                Question::Mark(hold) => encode(&backups.own_mark(hold).await),
-                Question::Holds => encode(&backups.holds.remaining()),
-                Question::Last(noted) => {
-                    encode(&backups.answer_last(noted.map(Last::from)).await.map(Last::into_noted))
-                }
-                Question::LastWithConsistency(noted) => encode(&backups.answer_last(noted).await),
-                Question::Snapshot(id, step) => encode(&backups.own_step(id, step).await),
-                Question::PageOfSnapshot(partition, request, without, id) => {
-                    encode(&backups.own_page(partition, PageRequest { without, snapshot: Some(id), ..request }).await)
-                }
-                Question::SnapshotRows(id, wanted) => encode(&backups.own_snapshot_rows(id, wanted).await),
+        let serving = self.control.spawn(rondo_host::task(self.clone().serve(question)));
+        serving.await.unwrap_or_default()
+    }
+
+    async fn serve(self: Arc<Self>, question: Question) -> Vec<u8> {
+        match question {
+            Question::Page(partition, request) => encode(&self.own_page(partition, request).await),
+            Question::PageWithout(partition, request, without) => {
+                let request = PageRequest { without, ..request };
+                encode(&self.own_page(partition, request).await)
             }
-        }));
-        answering.await.unwrap_or_default()
+            Question::PageOfSnapshot(partition, request, without, id) => {
+                let request = PageRequest { without, snapshot: Some(id), ..request };
+                encode(&self.own_page(partition, request).await)
+            }
+
+            Question::Hints(partition, from) => {
+                let hints = self.own_hints(vec![partition], from).await;
+                encode(&hints.map(|(_partitions_done, page)| page))
+            }
+            Question::ManyHints(partitions, from) => encode(&self.own_hints(partitions, from).await),
+
+            Question::Survey(partitions) => encode(&self.own_survey(partitions, &[]).await.unwrap_or_default()),
+            Question::SurveyWithout(partitions, without) => {
+                encode(&self.own_survey(partitions, &without).await.unwrap_or_default())
+            }
+
+            Question::Mark(hold) => encode(&self.own_mark(hold).await),
+            Question::Holds => encode(&self.holds.remaining()),
+            Question::Snapshot(id, step) => encode(&self.run_snapshot_step(id, step).await),
+            Question::SnapshotRows(id, wanted) => encode(&self.own_snapshot_rows(id, wanted).await),
+
+            Question::Last(noted) => {
+                let latest = self.merge_last(noted.map(Last::from)).await;
+                encode(&latest.map(Last::into_noted))
+            }
+            Question::LastWithConsistency(last) => encode(&self.merge_last(last).await),
+        }
     }
 
     /// Returns a page of a partition for a backup, encoded. Every write that a majority of the replicas acknowledged
@@ -416,8 +476,12 @@ fn others(view: &View) -> Vec<NodeId> {
     members.filter(|&node| node != view.this() && view.liveness(node) != Liveness::Down).collect()
 }
 
+/// The name of a member, or the id of a node that is not a member.
 pub(crate) fn name_of(view: &View, node: NodeId) -> String {
-    view.topology().member(node).map_or_else(|| node.to_string(), |member| member.name.clone())
+    match view.topology().member(node) {
+        Some(member) => member.name.clone(),
+        None => node.to_string(),
+    }
 }
 
 fn interrupted(view: &View, partition: PartitionId, node: NodeId, why: &str) -> BackupError {

@@ -1,4 +1,7 @@
-//! Whether the cluster has the backups that it should have.
+//! The health check for backups: reports a backup that has failed, is overdue or is not consistent.
+//!
+//! Some problems are visible only to a client with access to the stored backups, for example that their location
+//! belongs to another cluster. `rondo backup` and `rondo restore` report these to a node as a [`Finding`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,19 +12,21 @@ use super::{Backups, JobState};
 use crate::base::workers::Worker;
 use crate::problem::Problem;
 
-/// How often a node that misses a backup asks the others.
+/// How often a node checks whether its record of the last backup shows a problem.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a node with such a problem asks the other members for a later backup.
 const ASK_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Backups {
     /// What is wrong with the backups. `this` is the name of this node.
     pub(crate) fn problems(&self, this: &str) -> impl Iterator<Item = Problem> {
-        let has_failed = matches!(*self.job.lock(), JobState::Failed(_));
-        let failed = || Problem::BackupFailed { member: this.into() };
-        has_failed.then(failed).into_iter().chain(self.reported()).chain(self.missing()).chain(self.inconsistent())
+        let problems =
+            [self.failed_job(this), self.reported_finding(), self.overdue_backup(), self.inconsistent_backup()];
+        problems.into_iter().flatten()
     }
 
-    /// Shows a finding until the next backup is noted. Most findings are also forgotten when this node restarts, but each run of
-    /// a schedule reports them again.
+    /// Shows a finding until the next backup is recorded. A restart of this node also clears most findings, but each
+    /// scheduled backup reports them again.
     pub async fn report(self: &Arc<Self>, finding: Finding) {
         match finding {
             Finding::Inconsistent => self.note_inconsistency().await,
@@ -29,44 +34,69 @@ impl Backups {
         }
     }
 
-    fn inconsistent(&self) -> Option<Problem> {
-        let backup = self.last.lock().as_ref().filter(|last| last.is_inconsistent)?.backup.name.clone();
-        Some(Problem::BackupInconsistent { backup })
+    fn failed_job(&self, this: &str) -> Option<Problem> {
+        match *self.job.lock() {
+            JobState::Failed(_) => Some(Problem::BackupFailed { member: this.into() }),
+            JobState::Idle | JobState::Running => None,
+        }
     }
 
-    fn reported(&self) -> Option<Problem> {
+    fn inconsistent_backup(&self) -> Option<Problem> {
+        match &*self.last.lock() {
+            Some(last) if last.is_inconsistent => {
+                Some(Problem::BackupInconsistent { backup: last.backup.name.clone() })
+            }
+            _ => None,
+        }
+    }
+
+    fn reported_finding(&self) -> Option<Problem> {
         let finding = (*self.finding.lock())?;
+
         match finding {
+            // The restored cluster needs no backups, or already has one.
             Finding::Restored if self.parts.age_max.is_zero() || self.last.lock().is_some() => None,
-            Finding::Inconsistent => None,
             Finding::Restored => Some(Problem::NoBackupSinceRestore),
             Finding::Foreign => Some(Problem::BackupLocationForeign),
             Finding::Plain => Some(Problem::BackupUnencrypted),
+            // `report` stores this one in the record of the last backup instead.
+            Finding::Inconsistent => None,
         }
     }
 
-    fn missing(&self) -> Option<Problem> {
-        let (uptime, age_max) = (self.parts.clock.now(), self.parts.age_max);
-        let began = Duration::from_secs(self.last_seconds() as u64);
+    fn overdue_backup(&self) -> Option<Problem> {
+        let uptime = self.parts.clock.now();
+        let last_started = Duration::from_secs(self.last_started_seconds() as u64);
         let now = Duration::from_micros(self.parts.store.clock().now_us());
-        let age = now.saturating_sub(began);
-        // The history outlasts restarts.
-        let lifetime = now.saturating_sub(self.parts.history.oldest_us().map_or(now, Duration::from_micros));
-        let is_first_due = uptime.max(lifetime) > age_max || self.asked.lock().is_interrupted(uptime);
+
+        // The event history outlasts restarts, so it shows that the cluster is older than this process.
+        let oldest_event = self.parts.history.oldest_us().map_or(now, Duration::from_micros);
+        let cluster_age = uptime.max(now.saturating_sub(oldest_event));
+
+        let age_max = self.parts.age_max;
         if age_max.is_zero() {
-            None
-        } else if began.is_zero() {
-            is_first_due.then_some(Problem::NoBackup)
-        } else {
-            (age > age_max).then_some(Problem::BackupOld { hours: age.as_secs() / 3_600 })
+            return None;
         }
+
+        // A new cluster has time for its first backup, unless one was begun and then interrupted.
+        if last_started.is_zero() {
+            let is_due = cluster_age > age_max || self.requested.lock().is_interrupted(uptime);
+            return is_due.then_some(Problem::NoBackup);
+        }
+
+        let age = now.saturating_sub(last_started);
+        (age > age_max).then_some(Problem::BackupOld { hours: age.as_secs() / 3_600 })
     }
 
     /// Learns of backups that were made while this node was away, for as long as the process lives.
     pub(crate) async fn learn_missed(self: Arc<Self>, worker: Worker) {
         loop {
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            if self.view().is_ok() && (self.missing().is_some() || self.inconsistent().is_some()) {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            if self.view().is_err() {
+                continue;
+            }
+
+            if self.overdue_backup().is_some() || self.inconsistent_backup().is_some() {
                 worker.work(self.clone().exchange_last()).await;
                 tokio::time::sleep(ASK_INTERVAL).await;
             }

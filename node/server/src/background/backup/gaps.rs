@@ -1,7 +1,8 @@
-//! A backup goes on without regions that are out of reach, and says what it lacks (B6).
+//! Finds the *gaps* of a backup: the buckets and writes that it will lack.
 //!
-//! Its writer asks for the gaps first, and names the absent regions in each request. So all partitions lack the same buckets, and
-//! a writer of an earlier release, which names none, never gets a page that lacks any.
+//! A backup continues without the regions that are out of reach, and records what it lacks (B6). Its writer asks for
+//! the gaps first, and then names the absent regions in each request, as `without`. So all partitions lack the same
+//! buckets. A writer of an earlier release names no regions, and so never gets a page that lacks a bucket.
 
 use std::collections::BTreeSet;
 
@@ -20,15 +21,12 @@ pub(super) fn is_in(view: &View, regions: &[String], node: NodeId) -> bool {
 
 /// The replicas of a partition in buckets with this N, `without` those in some regions.
 pub(super) fn replicas(view: &View, partition: PartitionId, n: ReplicationFactor, without: &[String]) -> NodeList {
-    view.placement_of(partition, n)
-        .read_set()
-        .iter()
-        .copied()
-        .filter(|replica| !is_in(view, without, *replica))
-        .collect()
+    let all = view.placement_of(partition, n).read_set();
+    all.iter().copied().filter(|replica| !is_in(view, without, *replica)).collect()
 }
 
-/// The replicas that have the rows of every bucket which has replicas left. Those are the replicas of the smallest such bucket.
+/// The replicas that have the rows of every bucket that has replicas outside the regions in `without`. These are the
+/// replicas for the smallest N among those buckets. `factors` has the N of all buckets.
 pub(super) fn common_replicas(
     view: &View,
     partition: PartitionId,
@@ -42,60 +40,105 @@ pub(super) fn common_replicas(
         .unwrap_or_default()
 }
 
+/// Whether most of a partition's replicas in this region are unreachable, for any partition. A majority within a region
+/// can acknowledge a write by itself, so the backup may then miss that write.
+fn may_miss_writes_of(
+    view: &View,
+    region: &str,
+    n: ReplicationFactor,
+    is_unreachable: impl Fn(NodeId) -> bool,
+) -> bool {
+    view.partitions().all().any(|partition| {
+        let mut in_region = replicas(view, partition, n, &[]);
+        in_region.retain(|replica| view.region(*replica) == Some(region));
+
+        let unreachable = in_region.iter().filter(|replica| is_unreachable(**replica)).count();
+        2 * unreachable > in_region.len()
+    })
+}
+
+/// Whether buckets with these quorums have a partition whose replicas are all in these regions.
+fn has_partition_only_in(view: &View, quorums: Quorums, regions: &[String]) -> bool {
+    view.partitions().all().any(|partition| {
+        let replicas = quorums.placement(view, partition).read_set();
+        replicas.iter().all(|replica| is_in(view, regions, *replica))
+    })
+}
+
 impl Backups {
-    /// What a backup would lack that began now. `None` in a cluster that has neither regions nor a lost bucket.
+    /// What a backup would lack if it began now. `None` in a cluster that has neither regions nor a lost bucket.
     ///
-    /// A [lost bucket](rondo_coordinator::Bucket::is_lost) counts as missing. Otherwise what is left of it would push the backups
-    /// with its keys out, and a restore of that rest would let its counters begin again.
+    /// A [lost bucket](rondo_coordinator::Bucket::is_lost) counts as missing. Otherwise backups of its remains would
+    /// take the place of the older backups that have all its keys, and restoring the remains would reset its counters.
     pub(super) fn gaps(&self, view: &View) -> Option<Gaps> {
         let mut gaps = self.gaps_of_regions(view);
-        for (name, _) in self.parts.buckets.all().into_iter().filter(|(_, bucket)| bucket.is_lost(view.topology())) {
+
+        for (name, bucket) in self.parts.buckets.all() {
+            if !bucket.is_lost(view.topology()) {
+                continue;
+            }
+
             let missing = &mut gaps.get_or_insert_default().buckets;
-            if let Err(place) = missing.binary_search(&name) {
-                missing.insert(place, name);
+            if let Err(index) = missing.binary_search(&name) {
+                missing.insert(index, name);
             }
         }
+
         gaps
     }
 
+    /// The gaps that unreachable members cause. `None` in a cluster without regions.
     fn gaps_of_regions(&self, view: &View) -> Option<Gaps> {
-        view.topology().places().first()?;
-        let (silent, n_max) = (self.parts.regions.silent(), self.parts.buckets.n_max());
-        let is_away = |node| view.liveness(node) == Liveness::Down || is_in(view, &silent, node);
-        // Most replicas in a region can acknowledge a write by themselves.
-        let is_behind = |region: &str| {
-            view.partitions().all().any(|partition| {
-                let mut near = replicas(view, partition, n_max, &[]);
-                near.retain(|replica| view.region(*replica) == Some(region));
-                2 * near.iter().filter(|replica| is_away(**replica)).count() > near.len()
-            })
-        };
-        let may_do_without = view.cluster_version() >= ClusterVersion::ABSENT_REGIONS;
-        let is_absent = |region: &str| may_do_without && view.topology().members_in(region).all(|it| is_away(it.id));
-        let regions = || view.topology().regions().into_iter();
-        let gaps = Gaps {
-            absent_regions: regions().filter(|region| is_absent(region)).map(String::from).collect(),
-            latest_writes_of: regions().filter(|region| is_behind(region)).map(String::from).collect(),
-            ..Gaps::default()
-        };
+        let has_regions = view.topology().places().first().is_some();
+        if !has_regions {
+            return None;
+        }
+
+        let silent_regions = self.parts.regions.silent();
+        let n_max = self.parts.buckets.n_max();
+        let is_unreachable = |node| view.liveness(node) == Liveness::Down || is_in(view, &silent_regions, node);
+        let may_skip_regions = view.cluster_version() >= ClusterVersion::ABSENT_REGIONS;
+
+        let mut gaps = Gaps::default();
+        for region in view.topology().regions() {
+            if may_skip_regions && view.topology().members_in(region).all(|member| is_unreachable(member.id)) {
+                gaps.absent_regions.push(region.into());
+            }
+            if may_miss_writes_of(view, region, n_max, is_unreachable) {
+                gaps.latest_writes_of.push(region.into());
+            }
+        }
+
         Some(self.with_missing_buckets(view, gaps))
     }
 
+    /// Adds the buckets that have a partition whose replicas are all in absent regions.
     fn with_missing_buckets(&self, view: &View, mut gaps: Gaps) -> Gaps {
-        let (known, buckets, mut missing) = (self.parts.regions.data(), &self.parts.buckets, BTreeSet::new());
-        let is_absent = |replica: &NodeId| is_in(view, &gaps.absent_regions, *replica);
-        let is_lost = |quorums: Quorums| {
-            view.partitions().all().any(|partition| quorums.placement(view, partition).read_set().iter().all(is_absent))
-        };
-        for (quorums, names) in buckets.by_quorums(view).into_iter().filter(|(quorums, _)| is_lost(*quorums)) {
-            missing.extend(
-                known.buckets().into_iter().filter(|name| buckets.quorums(view, name) == quorums).map(String::from),
-            );
+        let known = self.parts.regions.data();
+        let buckets = &self.parts.buckets;
+        let mut missing = BTreeSet::new();
+
+        for (quorums, names) in buckets.by_quorums(view) {
+            if !has_partition_only_in(view, quorums, &gaps.absent_regions) {
+                continue;
+            }
+
+            // These buckets are known to have data.
+            for name in known.buckets() {
+                if buckets.quorums(view, name) == quorums {
+                    missing.insert(String::from(name));
+                }
+            }
+
+            // If this node's knowledge is incomplete, any bucket with these quorums may have data.
             if !known.covers(view, quorums) {
                 missing.extend(names);
             }
         }
+
+        // `OTHERS` stands for all buckets without properties of their own, whose names the catalogue does not have.
         gaps.unknown_buckets = missing.remove(Buckets::OTHERS);
-        Gaps { buckets: Vec::from_iter(missing), ..gaps }
+        gaps.buckets = Vec::from_iter(missing);
+        gaps
     }
 }

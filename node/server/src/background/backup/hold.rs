@@ -1,7 +1,10 @@
-//! A backup can make transactions that write wait on this node. All other requests go on.
+//! Lets a backup delay the transactions that this node coordinates, so that it does not copy half of one.
 //!
-//! A *pause* lasts while a snapshot is taken, and fails no transaction. A *hold* lasts for a whole copy, and only the command line
-//! of release 0.4.0 asks for one.
+//! Only transactions that write have to wait. There are two mechanisms:
+//!
+//! - A *pause* lasts while a snapshot is taken, and fails no transaction ([`Backups::wait_for_snapshot`]).
+//! - A *hold* lasts for a whole copy, and lapses unless the backup renews it. A transaction fails if it is held until
+//!   its deadline ([`Backups::admit_transaction`]). Only the command line of release 0.4.0 asks for holds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,13 +21,13 @@ use tokio::task::JoinSet;
 use super::{Backups, Question, others};
 use crate::time::Clock;
 
-/// Maximum number of holds. A further backup relies on those that there are.
+/// Maximum number of holds. A further backup relies on the existing ones.
 const HOLDS_MAX: usize = 16;
 /// Maximum number of transactions that wait. They count among the requests in flight, and must leave room for the others.
 const WAITING_MAX: usize = 512;
 /// How often a waiting transaction checks whether it may begin.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
-/// A pause ends after this time, whatever becomes of its backup. It suffices for regions that are 150 ms apart.
+/// A pause ends after this time, even if its backup has failed. This is long enough for regions that are 150 ms apart.
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(1_500);
 /// How long the first transaction after a start waits for the holds of the other members.
 const LEARNING_LIMIT: Duration = Duration::from_millis(250);
@@ -32,16 +35,18 @@ const LEARNING_LIMIT: Duration = Duration::from_millis(250);
 /// The holds on this node, and the transactions that it has let through.
 pub(super) struct Holds {
     clock: Clock,
-    state: Mutex<State>,
+    state: Mutex<HoldState>,
     /// Set once the other members were asked for their holds.
     learnt: OnceCell<()>,
 }
 
 #[derive(Default)]
-struct State {
-    /// When each hold lapses.
+struct HoldState {
+    /// When each hold lapses, by its id.
     until: BTreeMap<u64, Now>,
+    /// The number of transactions that wait for the holds to end.
     waiting: usize,
+    /// The number of transactions that were admitted, and have not ended yet.
     running: usize,
     pause: Option<Pause>,
 }
@@ -55,19 +60,30 @@ struct Pause {
     until: Now,
 }
 
-/// Counts a transaction until it is dropped.
-pub struct Counted {
+/// Counts a transaction as waiting or as running, until this is dropped.
+pub struct CountedTransaction {
     holds: Arc<Holds>,
-    count: fn(&mut State) -> &mut usize,
+    phase: TransactionPhase,
 }
 
-impl Drop for Counted {
+#[derive(Clone, Copy)]
+enum TransactionPhase {
+    Waiting,
+    Running,
+}
+
+impl Drop for CountedTransaction {
     fn drop(&mut self) {
-        *(self.count)(&mut self.holds.state.lock()) -= 1;
+        let mut state = self.holds.state.lock();
+        match self.phase {
+            TransactionPhase::Waiting => state.waiting -= 1,
+            TransactionPhase::Running => state.running -= 1,
+        }
     }
 }
 
-impl State {
+impl HoldState {
+    /// Removes the holds that have lapsed, and returns whether any is left.
     fn is_held(&mut self, now: Now) -> bool {
         self.until.retain(|_, until| *until > now);
         !self.until.is_empty()
@@ -77,26 +93,40 @@ impl State {
         self.pause.is_some_and(|pause| now < pause.until)
     }
 
-    /// After a pause, transactions run for at least as long as it has lasted. So several backups cannot add their pauses up.
+    /// Whether the snapshot with this id may begin a pause.
     fn may_pause(&self, id: u64, now: Now) -> bool {
-        self.pause.is_none_or(|last| last.id != id && now >= last.until + last.until.saturating_sub(last.began))
+        let Some(last) = self.pause else { return true };
+
+        // Each snapshot gets only one pause.
+        if last.id == id {
+            return false;
+        }
+
+        // After a pause, transactions run for at least as long as the pause has lasted. So several backups cannot add
+        // their pauses up.
+        let lasted = last.until.saturating_sub(last.began);
+        now >= last.until + lasted
     }
 }
 
 impl Holds {
     pub(super) fn new(clock: Clock, metrics: &Metrics) -> Arc<Self> {
         let holds = Arc::new(Self { clock, state: Mutex::default(), learnt: OnceCell::new() });
-        let read = holds.clone();
+
+        let for_gauge = holds.clone();
         metrics.register_gauge("transactions_held", "1 while a backup holds transactions back", None, move || {
-            let mut state = read.state.lock();
-            f64::from(u8::from(state.is_held(clock.now()) || state.is_paused(clock.now())))
+            let mut state = for_gauge.state.lock();
+            let must_wait = state.is_held(clock.now()) || state.is_paused(clock.now());
+            if must_wait { 1.0 } else { 0.0 }
         });
+
         holds
     }
 
     /// Begins the pause for a snapshot.
     pub(super) fn pause(&self, id: u64) {
-        let (mut state, now) = (self.state.lock(), self.clock.now());
+        let mut state = self.state.lock();
+        let now = self.clock.now();
         if state.may_pause(id, now) {
             state.pause = Some(Pause { id, began: now, until: now + PAUSE_MAX });
         }
@@ -104,7 +134,10 @@ impl Holds {
 
     /// Ends the pause for a snapshot.
     pub(super) fn resume(&self, id: u64) {
-        if let Some(pause) = self.state.lock().pause.as_mut().filter(|pause| pause.id == id) {
+        let mut state = self.state.lock();
+        if let Some(pause) = &mut state.pause
+            && pause.id == id
+        {
             pause.until = pause.until.min(self.clock.now());
         }
     }
@@ -113,18 +146,25 @@ impl Holds {
     pub(super) fn change(&self, hold: Hold) -> bool {
         match hold {
             Hold::Unchanged => {}
-            Hold::Renew(id) => self.keep(id, Hold::LIFETIME),
+            Hold::Renew(id) => self.extend(id, Hold::LIFETIME),
             Hold::End(id) => self.state.lock().until.retain(|other, _| *other != id),
         }
         self.state.lock().running > 0
     }
 
-    fn keep(&self, id: u64, lifetime: Duration) {
-        let (mut state, now) = (self.state.lock(), self.clock.now());
-        if !state.is_held(now) || state.until.len() < HOLDS_MAX || state.until.contains_key(&id) {
-            let until = state.until.entry(id).or_default();
-            *until = (now + lifetime).max(*until);
+    /// Begins or extends a hold, so that it lasts for at least this long.
+    fn extend(&self, id: u64, duration: Duration) {
+        let mut state = self.state.lock();
+        let now = self.clock.now();
+
+        // `is_held` comes first, because it removes the holds that have lapsed.
+        let is_full = state.is_held(now) && state.until.len() >= HOLDS_MAX;
+        if is_full && !state.until.contains_key(&id) {
+            return;
         }
+
+        let until = state.until.entry(id).or_default();
+        *until = (now + duration).max(*until);
     }
 
     /// The holds, each with the time that it has left.
@@ -133,37 +173,48 @@ impl Holds {
         self.state.lock().until.iter().map(|(id, until)| (*id, until.saturating_sub(now))).collect()
     }
 
-    fn count_if(
-        self: &Arc<Self>,
-        count: fn(&mut State) -> &mut usize,
-        allows: impl FnOnce(&mut State) -> bool,
-    ) -> Option<Counted> {
+    /// Counts a transaction as running, unless a hold is in force.
+    fn try_run(self: &Arc<Self>) -> Option<CountedTransaction> {
         let mut state = self.state.lock();
-        allows(&mut state).then(|| {
-            *count(&mut state) += 1;
-            Counted { holds: self.clone(), count }
-        })
+        if state.is_held(self.clock.now()) {
+            return None;
+        }
+
+        state.running += 1;
+        Some(CountedTransaction { holds: self.clone(), phase: TransactionPhase::Running })
     }
 
-    async fn admit(self: &Arc<Self>, deadline: Now) -> Option<Counted> {
-        let begin = || self.count_if(|state| &mut state.running, |state| !state.is_held(self.clock.now()));
-        if let Some(running) = begin() {
+    /// Counts a transaction as waiting, unless too many are.
+    fn try_wait(self: &Arc<Self>) -> Option<CountedTransaction> {
+        let mut state = self.state.lock();
+        if state.waiting >= WAITING_MAX {
+            return None;
+        }
+
+        state.waiting += 1;
+        Some(CountedTransaction { holds: self.clone(), phase: TransactionPhase::Waiting })
+    }
+
+    async fn admit(self: &Arc<Self>, deadline: Now) -> Option<CountedTransaction> {
+        if let Some(running) = self.try_run() {
             return Some(running);
         }
-        let _waiting = self.count_if(|state| &mut state.waiting, |state| state.waiting < WAITING_MAX)?;
+
+        let _waiting = self.try_wait()?;
         while self.clock.now() + CHECK_INTERVAL < deadline {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            if let Some(running) = begin() {
+            if let Some(running) = self.try_run() {
                 return Some(running);
             }
         }
+
         None
     }
 }
 
 impl Backups {
-    /// Waits while a snapshot is taken, but for at most half of the time until the deadline. A transaction that begins all the
-    /// same only makes the backup try again.
+    /// Waits while a snapshot is taken, but for at most half of the time until the deadline. A transaction that begins
+    /// during the pause only makes the backup try again.
     pub async fn wait_for_snapshot(&self, deadline: Now) {
         let Holds { clock, state, .. } = &*self.holds;
         let until = clock.now() + deadline.saturating_sub(clock.now()) / 2;
@@ -172,26 +223,33 @@ impl Backups {
         }
     }
 
-    /// Waits until a transaction that writes may begin. It counts as running until the result is dropped. `None` if a backup
-    /// holds it back until its deadline, or if too many wait.
-    pub async fn admit_transaction(self: &Arc<Self>, deadline: Now) -> Option<Counted> {
-        // A node that has just started has not got the next renewal yet.
+    /// Waits until a transaction that writes may begin. The transaction counts as running until the result is dropped.
+    /// Returns `None` if a backup holds it back until its deadline, or if too many transactions are waiting.
+    pub async fn admit_transaction(self: &Arc<Self>, deadline: Now) -> Option<CountedTransaction> {
+        // A node that has just started does not hear of a hold before its next renewal. So the first transaction asks
+        // the other members.
         let learning = || async { drop(self.control.spawn(rondo_host::task(self.clone().learn_holds())).await) };
         self.holds.learnt.get_or_init(learning).await;
+
         self.holds.admit(deadline).await
     }
 
+    /// Adopts the holds of the members that are up.
     async fn learn_holds(self: Arc<Self>) {
         let Ok(view) = self.view() else { return };
-        let mut asked = JoinSet::new();
+
+        let mut requests = JoinSet::new();
         for node in others(&view).into_iter().filter(|node| view.liveness(*node) == Liveness::Up) {
             let backups = self.clone();
-            asked.spawn(rondo_host::task(async move {
+            requests.spawn(rondo_host::task(async move {
                 backups.ask::<Vec<(u64, Duration)>>(node, &Question::Holds, LEARNING_LIMIT).await
             }));
         }
-        for (id, left) in asked.join_all().await.into_iter().flatten().flatten() {
-            self.holds.keep(id, left.min(Hold::LIFETIME));
+
+        for response in requests.join_all().await {
+            for (id, remaining) in response.unwrap_or_default() {
+                self.holds.extend(id, remaining.min(Hold::LIFETIME));
+            }
         }
     }
 }

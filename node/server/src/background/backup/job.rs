@@ -1,8 +1,14 @@
-//! A backup that a node writes itself, to the target in its settings. A client cannot name another one: that would let it
-//! write anywhere with the rights of the node.
+//! A backup that a node writes itself, instead of `rondo backup`, and the listing of such backups.
+//!
+//! A client starts the job through the HTTP API. It runs the same `rondo_backup::copy` as the command line, on a thread
+//! of its own, with [`LocalSource`] in place of HTTP requests. The backup always goes to the `backup_target` in the
+//! node's settings. A client cannot name another target, because it could then write anywhere with the node's
+//! permissions.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_api::backup::{
@@ -16,13 +22,17 @@ use rondo_ring::PartitionId;
 use serde_json::{Map, Value};
 
 use super::last::Last;
-use super::progress::AskedPartitions;
+use super::progress::RequestedPartitions;
 use super::survey::has_surveys;
 use super::{BackupError, Backups};
 use crate::base::panics::{Panicked, contained_call};
 
 /// The number of backups that are listed.
 const LISTED_MAX: usize = 100;
+/// How long a job keeps looking for a replica that sends a page. It makes at least two attempts.
+const RETRY_FOR: Duration = Duration::from_secs(60);
+/// The pause between two such attempts.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// A backup that a client has asked for.
 #[derive(Debug)]
@@ -88,24 +98,30 @@ impl Backups {
     /// Begins a backup to this node's `backup_target`.
     pub fn begin_job(self: &Arc<Self>, job: BackupJob) -> Result<(), BackupJobError> {
         let target = self.parts.target.clone().ok_or(BackupJobError::NoTarget)?;
+
         let mut state = self.job.lock();
         if *state == JobState::Running {
             return Err(BackupJobError::Running);
         }
+
+        // Checksums and file I/O would hold up the control thread.
         let backups = self.clone();
-        // Checksums and files take time, which the control thread does not have.
         std::thread::Builder::new().name("backup".into()).spawn(move || backups.run_job(&target, job))?;
+
         *state = JobState::Running;
         Ok(())
     }
 
     fn run_job(self: Arc<Self>, target: &str, job: BackupJob) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        // This includes the tasks that the client of S3 starts, because they run on this thread.
-        let ended = contained_call("a backup", || runtime?.block_on(self.write(target, job)));
-        let ended = ended.unwrap_or_else(|panicked| Err(panicked.into()));
-        *self.asked.lock() = AskedPartitions::default();
-        *self.job.lock() = match ended {
+
+        // A panic ends only the backup. This includes the tasks that the S3 client starts, because they run on this
+        // thread.
+        let result = contained_call("a backup", || runtime?.block_on(self.write_backup(target, job)));
+        let result = result.unwrap_or_else(|panicked| Err(panicked.into()));
+
+        *self.requested.lock() = RequestedPartitions::default();
+        *self.job.lock() = match result {
             Ok(()) => JobState::Idle,
             Err(error) => {
                 tracing::warn!(%error, "the backup is incomplete");
@@ -114,119 +130,160 @@ impl Backups {
         };
     }
 
-    async fn write(self: &Arc<Self>, target: &str, job: BackupJob) -> Result<(), BackupJobError> {
+    async fn write_backup(self: &Arc<Self>, target: &str, job: BackupJob) -> Result<(), BackupJobError> {
         let BackupJob { by, must_be_consistent } = job;
-        let cluster =
-            self.parts.membership.now().bootstrap_record.as_ref().map(|bootstrap_record| bootstrap_record.cluster);
-        let encrypt_to = self.parts.encrypt_to.as_deref().map(str::parse).transpose();
-        let options = CopyOptions {
-            cluster: format!("{:032x}", cluster.ok_or(BackupError::NotServing)?),
-            partitions: self.view()?.partitions().get(),
-            has_surveys: has_surveys(&*self.view()?),
-            size: self.size().await,
-            encrypt_to: encrypt_to.map_err(BackupJobError::Recipients)?,
-            ..CopyOptions::default()
-        };
+
+        let options = self.copy_options().await?;
         let mut verifier = Verifier::new(Arc::new(Target::create(target)?), drop);
-        let source = ThisNode(self, Cell::default());
+        let source = LocalSource { backups: self, finding: Cell::default() };
         let manifest = copy(&source, &mut verifier, options).await?;
-        manifest.of_transactions().iter().for_each(|sentence| tracing::info!("{sentence}"));
-        match manifest.warning() {
-            Some(warning) if manifest.gaps.lacks_buckets() => return Err(BackupJobError::LacksBuckets(warning)),
-            Some(warning) => tracing::warn!("{warning}"),
-            None => {}
+
+        for sentence in manifest.of_transactions().iter() {
+            tracing::info!("{sentence}");
         }
+        if let Some(warning) = manifest.warning() {
+            // A backup that lacks whole buckets is stored, but is not recorded as the last complete one.
+            if manifest.gaps.lacks_buckets() {
+                return Err(BackupJobError::LacksBuckets(warning));
+            }
+            tracing::warn!("{warning}");
+        }
+
+        // Recording a new backup clears the findings, so this backup's own finding is reported afterwards.
         let is_inconsistent = manifest.may_split_transactions();
-        self.keep(Some(Last { backup: manifest.note(target.into()), by, is_inconsistent })).await;
-        if let Some(finding) = source.1.get() {
+        self.store_if_newer(Last { backup: manifest.note(target.into()), by, is_inconsistent }).await;
+        if let Some(finding) = source.finding.get() {
             self.report(finding).await;
         }
-        // The backup is complete, even if this node stops before the others know it.
-        self.last().await;
+
+        // The backup is complete, even if this node stops before it has told the other members.
+        self.exchange_last_on_control_thread().await;
+
         if must_be_consistent && is_inconsistent {
             return Err(BackupJobError::Inconsistent(manifest.name));
         }
         Ok(())
     }
 
-    /// About what the cluster holds.
-    async fn size(&self) -> Option<LiveCount> {
-        let (usage, mut all) = (self.parts.usage.clone(), LiveCount::default());
-        let counted = self.control.spawn(rondo_host::task(async move { usage.of_cluster().await })).await.ok()??;
-        counted.buckets.values().for_each(|bucket| all.add(LiveCount { keys: bucket.keys, bytes: bucket.bytes }));
-        (!counted.is_incomplete).then_some(all)
+    async fn copy_options(&self) -> Result<CopyOptions, BackupJobError> {
+        let cluster = self.parts.membership.now().bootstrap_record.as_ref().map(|record| record.cluster);
+        let encrypt_to = self.parts.encrypt_to.as_deref().map(str::parse).transpose();
+
+        Ok(CopyOptions {
+            cluster: format!("{:032x}", cluster.ok_or(BackupError::NotServing)?),
+            partitions: self.view()?.partitions().get(),
+            has_surveys: has_surveys(&*self.view()?),
+            size: self.estimate_size().await,
+            encrypt_to: encrypt_to.map_err(BackupJobError::Recipients)?,
+            ..CopyOptions::default()
+        })
     }
 
-    /// What a backup has beside the rows.
+    /// Estimates the keys and bytes in the cluster. `None` if the count is incomplete.
+    async fn estimate_size(&self) -> Option<LiveCount> {
+        let counter = self.parts.usage.clone();
+        let counting = self.control.spawn(rondo_host::task(async move { counter.of_cluster().await }));
+        let usage = counting.await.ok()??;
+        if usage.is_incomplete {
+            return None;
+        }
+
+        let mut total = LiveCount::default();
+        for bucket in usage.buckets.values() {
+            total.add(LiveCount { keys: bucket.keys, bytes: bucket.bytes });
+        }
+        Some(total)
+    }
+
+    /// What a backup stores besides the rows, such as bucket properties and access tokens. `rondo backup` asks for this
+    /// too.
     pub fn definitions(&self) -> Definitions {
         let defaults = properties(&self.parts.buckets.defaults());
-        let own = |(name, bucket): (String, Arc<Bucket>)| {
-            let properties = saved_properties(&bucket, &defaults);
-            (!properties.is_empty()).then_some((name, properties))
-        };
         let tokens = self.parts.access.all().iter().map(|sender| sender.saved()).collect();
         let gaps = self.view().ok().and_then(|view| self.gaps(&view));
-        Definitions {
-            buckets: self.parts.buckets.all().into_iter().filter_map(own).collect(),
-            tokens: Some(tokens),
-            gaps,
-            recoveries: self.view().map_or(0, |view| view.topology().epoch().recovery()),
+
+        let mut buckets = BTreeMap::new();
+        for (name, bucket) in self.parts.buckets.all() {
+            let saved = saved_properties(&bucket, &defaults);
+            if !saved.is_empty() {
+                buckets.insert(name, saved);
+            }
         }
+
+        let recoveries = self.view().map_or(0, |view| view.topology().epoch().recovery());
+        Definitions { buckets, tokens: Some(tokens), gaps, recoveries }
     }
 
     /// The backups in this node's `backup_target`, and the state of the last one that it has begun.
     pub async fn list(&self) -> BackupList {
-        let (target, state) = (self.parts.target.clone(), self.job.lock().clone());
+        let target = self.parts.target.clone();
+        let state = self.job.lock().clone();
+
         let listed = match &target {
-            Some(target) => listed(target.clone()).await.map_err(|error| error.to_string()),
+            Some(target) => list_backups(target.clone()).await.map_err(|error| error.to_string()),
             None => Ok(Vec::new()),
         };
+
         let running = state == JobState::Running;
-        let failure = if let JobState::Failed(why) = state { Some(why) } else { listed.as_ref().err().cloned() };
+        let failure = match state {
+            JobState::Failed(why) => Some(why),
+            JobState::Idle | JobState::Running => listed.as_ref().err().cloned(),
+        };
         BackupList { target, running, failure, backups: listed.unwrap_or_default() }
     }
 }
 
-/// The cluster, as this node reaches it, and what the backup has found.
-struct ThisNode<'a>(&'a Arc<Backups>, Cell<Option<Finding>>);
+/// Gives the copy access to the cluster through this node.
+struct LocalSource<'a> {
+    backups: &'a Arc<Backups>,
+    /// The problem that the copy has found with the stored backups.
+    finding: Cell<Option<Finding>>,
+}
 
-impl Source for ThisNode<'_> {
+impl Source for LocalSource<'_> {
     type Error = BackupJobError;
 
     async fn page(&self, _: usize, partition: u16, mut request: PageRequest) -> Result<Bytes, BackupJobError> {
-        /// How long to look for a replica that continues, and the pause between two attempts. There are two at least.
-        const RETRY_FOR: std::time::Duration = std::time::Duration::from_secs(60);
-        const PAUSE: std::time::Duration = std::time::Duration::from_millis(500);
-        let (began, mut is_first) = (tokio::time::Instant::now(), true);
+        let began = tokio::time::Instant::now();
+        let mut is_first_attempt = true;
+
         loop {
-            let page = self.0.clone().find_page(PartitionId(partition), request.clone());
+            let finding_page = self.backups.clone().find_page(PartitionId(partition), request.clone());
+            let attempt = self.backups.control.spawn(rondo_host::task(finding_page));
             // Without a result, this node is stopping.
-            match self.0.control.spawn(rondo_host::task(page)).await.map_err(|_| BackupError::NotServing)? {
-                Err(_) if is_first || began.elapsed() < RETRY_FOR => (request.source, is_first) = (None, false),
-                page => return Ok(page?),
+            let result = attempt.await.map_err(|_| BackupError::NotServing)?;
+
+            match result {
+                Ok(page) => return Ok(page),
+                Err(error) if !is_first_attempt && began.elapsed() >= RETRY_FOR => return Err(error.into()),
+                Err(_) => {}
             }
-            tokio::time::sleep(PAUSE).await;
+
+            // Let any replica continue, not only the one that has sent the previous page.
+            request.source = None;
+            is_first_attempt = false;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
     async fn survey(&self, request: SurveyRequest) -> Result<Vec<Option<Surveyed>>, BackupJobError> {
-        Ok(self.0.survey(request).await?)
+        Ok(self.backups.survey(request).await?)
     }
 
     async fn marks(&self, request: MarksRequest) -> Result<Option<Marks>, BackupJobError> {
-        Ok(self.0.marks(request).await?)
+        Ok(self.backups.marks(request).await?)
     }
 
     async fn snapshot(&self, request: SnapshotRequest) -> Result<SnapshotAnswer, BackupJobError> {
-        Ok(self.0.snapshot(request).await?)
+        Ok(self.backups.snapshot(request).await?)
     }
 
     fn found(&self, finding: Finding) {
-        self.1.set(Some(finding));
+        self.finding.set(Some(finding));
     }
 
     async fn definitions(&self) -> Result<Definitions, BackupJobError> {
-        Ok(self.0.definitions())
+        Ok(self.backups.definitions())
     }
 
     fn notice(&self, text: &str) {
@@ -234,40 +291,55 @@ impl Source for ThisNode<'_> {
     }
 }
 
-/// What is set for a bucket is saved even if it equals the default, which may be another one at the time of a restore.
+/// The properties of a bucket that a backup stores: those that differ from the defaults, and those that were set
+/// explicitly. An explicit one is stored even if it equals the default, because the default may differ at a restore.
 fn saved_properties(bucket: &Bucket, defaults: &Map<String, Value>) -> Map<String, Value> {
-    let (all, BucketState { has_own_n, has_own_levels, .. }) = (properties(bucket), bucket.state);
-    let is_set = |name: &str| match name {
-        "n" => has_own_n,
-        "r" | "w" => has_own_levels,
-        "strict" => bucket.state.has_own_strict,
-        _ => false,
-    };
+    let all = properties(bucket);
     let mut saved = BackupBucket::own_properties(&all, defaults);
-    saved.extend(all.into_iter().filter(|(name, _)| is_set(name)));
+
+    saved.extend(all.into_iter().filter(|(name, _)| is_set_explicitly(&bucket.state, name)));
     saved
+}
+
+fn is_set_explicitly(state: &BucketState, property: &str) -> bool {
+    match property {
+        "n" => state.has_own_n,
+        "r" | "w" => state.has_own_levels,
+        "strict" => state.has_own_strict,
+        _ => false,
+    }
 }
 
 fn properties(bucket: &Bucket) -> Map<String, Value> {
     serde_json::to_value(bucket).and_then(serde_json::from_value).expect("invariant: a bucket is a JSON object")
 }
 
-/// The last backups of a target, the newest one first. A folder that does not exist yet has none.
-async fn listed(target: String) -> Result<Vec<ListedBackup>, BackupJobError> {
-    let exists = |target: &str| target.contains("://") || std::path::Path::new(target).exists();
-    let opened =
-        spawn_blocking(move || contained_call("opening backups", || exists(&target).then(|| Target::open(&target))));
-    let Some(target) = opened.await.map_err(std::io::Error::other)?? else { return Ok(Vec::new()) };
-    let catalogue = Catalogue::read(Arc::new(target?)).await?;
-    Ok(catalogue.backups().iter().rev().take(LISTED_MAX).map(|(name, state)| shown(name, state)).collect())
+/// The latest backups in a target, newest first. A folder that does not exist yet has none.
+async fn list_backups(target: String) -> Result<Vec<ListedBackup>, BackupJobError> {
+    let opening = spawn_blocking(move || contained_call("opening backups", || open_if_exists(&target)));
+    let opened = opening.await.map_err(std::io::Error::other)??;
+    let Some(target) = opened? else { return Ok(Vec::new()) };
+
+    let catalogue = Catalogue::read(Arc::new(target)).await?;
+    let latest = catalogue.backups().iter().rev().take(LISTED_MAX);
+    Ok(latest.map(|(name, state)| list_entry(name, state)).collect())
 }
 
-fn shown(name: &BackupName, state: &State) -> ListedBackup {
+fn open_if_exists(target: &str) -> Result<Option<Target>, rondo_backup::Error> {
+    let is_url = target.contains("://");
+    if !is_url && !std::path::Path::new(target).exists() {
+        return Ok(None);
+    }
+    Target::open(target).map(Some)
+}
+
+fn list_entry(name: &BackupName, state: &State) -> ListedBackup {
     let (state, manifest) = match state {
         State::Complete(manifest) => ("complete", Some(manifest)),
         State::Interrupted(_) => ("incomplete", None),
         State::Unreadable(_) => ("unreadable", None),
     };
+
     ListedBackup {
         name: name.to_string(),
         started: name.started().to_string(),

@@ -1,4 +1,7 @@
-//! Every member notes the last complete backup, and whether it is consistent.
+//! The record of the last complete backup, and of whether that backup is consistent.
+//!
+//! Every member stores the record, so that any of them can report an overdue backup. The writer of a backup tells one
+//! member, which exchanges records with all others. In an exchange, the record of the later backup wins.
 
 use std::sync::Arc;
 
@@ -9,8 +12,8 @@ use rondo_text::counted;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use super::progress::AskedPartitions;
-use super::{ANSWER_LIMIT, Backups, FILE, Question, others};
+use super::progress::RequestedPartitions;
+use super::{Backups, FILE, Question, RESPONSE_LIMIT, others};
 use crate::base::events::EventKind;
 
 /// The last complete backup, as every member stores it.
@@ -24,90 +27,115 @@ pub(crate) struct Last {
     pub(super) is_inconsistent: bool,
 }
 
-/// The form in which members exchange [`Last`] below cluster version 10.
+/// The form in which members exchange [`Last`] below cluster version 10: the backup, and who reported it.
 pub(crate) type Noted = (FinishedBackup, String);
 
 impl Backups {
-    /// Notes a complete backup on all members that answer. `by` names who reported it, for the event history.
+    /// Records a complete backup on all members that respond. `by` names who reported it, for the event history.
     pub async fn note(self: &Arc<Self>, backup: FinishedBackup, by: String) {
-        self.keep(Some(Last { backup, by, is_inconsistent: false })).await;
-        self.last().await;
+        self.store_if_newer(Last { backup, by, is_inconsistent: false }).await;
+        self.exchange_last_on_control_thread().await;
     }
 
-    /// Notes on all members that answer that the last backup is not consistent.
+    /// Records on all members that respond that the last backup is not consistent.
     pub(super) async fn note_inconsistency(self: &Arc<Self>) {
-        // The backup may have been noted through another member.
-        self.last().await;
+        // Fetch the latest record first, because the backup may have been reported to another member.
+        self.exchange_last_on_control_thread().await;
+
         let last = self.last.lock().clone();
-        self.keep(last.map(|last| Last { is_inconsistent: true, ..last })).await;
-        self.last().await;
+        if let Some(last) = last {
+            self.store_if_newer(Last { is_inconsistent: true, ..last }).await;
+        }
+
+        self.exchange_last_on_control_thread().await;
     }
 
     /// The last complete backup that any member knows of.
     pub async fn last(self: &Arc<Self>) -> Option<FinishedBackup> {
-        // Without a result, this node is stopping.
-        self.control.spawn(rondo_host::task(self.clone().exchange_last())).await.ok()?
+        self.exchange_last_on_control_thread().await
     }
 
-    /// Stores the note, unless this member has one of a later backup, or knows as much of this one.
-    pub(super) async fn keep(&self, noted: Option<Last>) {
-        let Some(noted) = noted else { return };
-        let is_new = {
+    /// Runs [`exchange_last`](Self::exchange_last) on the thread that owns the connections to other nodes.
+    pub(super) async fn exchange_last_on_control_thread(self: &Arc<Self>) -> Option<FinishedBackup> {
+        let exchange = self.control.spawn(rondo_host::task(self.clone().exchange_last()));
+        // Without a result, this node is stopping.
+        exchange.await.ok()?
+    }
+
+    /// Stores a record if its backup is later than the known one, or if it adds that the known one is not consistent.
+    pub(super) async fn store_if_newer(&self, record: Last) {
+        let is_new_backup = {
             let mut last = self.last.lock();
-            let known = last.as_ref().map(|last| (&last.backup.started, last.is_inconsistent));
-            if known >= Some((&noted.backup.started, noted.is_inconsistent)) {
+            if last.as_ref().is_some_and(|known| !record.supersedes(known)) {
                 return;
             }
-            last.replace(noted.clone()).is_none_or(|before| before.backup.started != noted.backup.started)
+
+            let previous = last.replace(record.clone());
+            previous.is_none_or(|previous| previous.backup.started != record.backup.started)
         };
-        if is_new {
-            self.on_new_backup(&noted);
+        if is_new_backup {
+            self.on_new_backup(&record);
         }
+
         let directory = self.parts.directory.clone();
-        let storing = spawn_blocking(move || directory.put_record(FILE, &noted));
+        let storing = spawn_blocking(move || directory.put_record(FILE, &record));
         if let Some(Ok(Err(error))) = self.unless_disk_hangs(storing).await {
             tracing::warn!(%error, "the last backup is recorded in memory only");
         }
     }
 
+    /// Clears the progress and the problems of earlier backups, and adds an event to the history.
     fn on_new_backup(&self, Last { backup, by, .. }: &Last) {
-        *self.asked.lock() = AskedPartitions::default();
+        *self.requested.lock() = RequestedPartitions::default();
         self.job.lock().forget_failure();
         *self.finding.lock() = None;
+
         let FinishedBackup { name, target, keys, .. } = backup;
         let detail = format!("{name} with {keys} in {target}", keys = counted(keys, "key", "keys"));
         self.parts.history.note(EventKind::Backup, "", &detail, by);
     }
 
-    /// Exchanges the note of the last backup with all members that answer, and returns the latest.
+    /// Exchanges records with all members that respond, and returns the latest backup.
     pub(super) async fn exchange_last(self: Arc<Self>) -> Option<FinishedBackup> {
-        let (view, mut asked) = (self.view().ok()?, JoinSet::new());
+        let view = self.view().ok()?;
+
+        let mut exchanges = JoinSet::new();
         for node in others(&view) {
-            asked.spawn(rondo_host::task(self.clone().exchange_with(node, view.cluster_version())));
+            exchanges.spawn(rondo_host::task(self.clone().exchange_with(node, view.cluster_version())));
         }
-        for noted in asked.join_all().await {
-            self.keep(noted).await;
+        for record in exchanges.join_all().await.into_iter().flatten() {
+            self.store_if_newer(record).await;
         }
+
         self.last.lock().as_ref().map(|last| last.backup.clone())
     }
 
     async fn exchange_with(self: Arc<Self>, node: NodeId, version: ClusterVersion) -> Option<Last> {
         let own = self.last.lock().clone();
         if version >= ClusterVersion::BACKUP_CONSISTENCY {
-            return self.ask(node, &Question::LastWithConsistency(own), ANSWER_LIMIT).await?;
+            return self.ask(node, &Question::LastWithConsistency(own), RESPONSE_LIMIT).await?;
         }
+
         let question = Question::Last(own.map(Last::into_noted));
-        self.ask::<Option<Noted>>(node, &question, ANSWER_LIMIT).await?.map(Last::from)
+        let response = self.ask::<Option<Noted>>(node, &question, RESPONSE_LIMIT).await?;
+        response.map(Last::from)
     }
 
-    /// Takes the note of another member, and returns the latest one.
-    pub(super) async fn answer_last(&self, noted: Option<Last>) -> Option<Last> {
-        self.keep(noted).await;
+    /// Merges the record that another member has sent, and returns the latest one.
+    pub(super) async fn merge_last(&self, received: Option<Last>) -> Option<Last> {
+        if let Some(record) = received {
+            self.store_if_newer(record).await;
+        }
         self.last.lock().clone()
     }
 }
 
 impl Last {
+    /// A later backup wins. Of two records of the same backup, the one that knows of an inconsistency wins.
+    fn supersedes(&self, other: &Self) -> bool {
+        (&self.backup.started, self.is_inconsistent) > (&other.backup.started, other.is_inconsistent)
+    }
+
     pub(super) fn into_noted(self) -> Noted {
         (self.backup, self.by)
     }

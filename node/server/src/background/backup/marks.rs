@@ -1,4 +1,14 @@
-//! Collects what the members have seen of transactions. From that, a backup concludes whether it may have half of one (B8).
+//! Collects what the members have seen of transactions, so that a backup can say whether it may contain half of one
+//! (B8).
+//!
+//! A transaction first stores an *intent* in each of its keys, and resolves the intents after its commit. Each member
+//! reports two facts about the intents that change keys:
+//!
+//! - Its *mark* is a number that changes whenever the member stores such an intent.
+//! - It is *quiet* if it has no such intent now.
+//!
+//! The writer of a backup compares the marks from before and after its copy. The same request can renew or end a
+//! *hold*, which makes new transactions wait (`hold.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,8 +21,8 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::source::is_owned;
-use super::{ANSWER_LIMIT, BackupError, Backups, Question, others};
+use super::source::is_replica_of_row;
+use super::{BackupError, Backups, Question, RESPONSE_LIMIT, others};
 use crate::catalogue::buckets::Buckets;
 
 /// Maximum number of intents that are looked at. A disk with more does not count as quiet.
@@ -21,12 +31,15 @@ const INTENTS_MAX: usize = 1_000;
 /// The part of one member in the [`Marks`].
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct OwnMark {
+    /// `None` if the member has never stored an intent that changes keys.
     mark: Option<u64>,
+    /// Whether it has no such intent, and coordinates no transaction that writes.
     is_quiet: bool,
 }
 
 impl Backups {
-    /// Changes the hold on all members that answer, and returns their marks. `None` if the cluster version has no transactions.
+    /// Changes the hold on all members that respond, and returns their marks. `None` if the cluster version has no
+    /// transactions.
     pub async fn marks(self: &Arc<Self>, request: MarksRequest) -> Result<Option<Marks>, BackupError> {
         let marks = self.control.spawn(rondo_host::task(self.clone().collect_marks(request)));
         // Without a result, this node is stopping.
@@ -34,30 +47,42 @@ impl Backups {
     }
 
     async fn collect_marks(self: Arc<Self>, request: MarksRequest) -> Result<Option<Marks>, BackupError> {
-        let (view, MarksRequest { hold, among }) = (self.view()?, request);
+        let view = self.view()?;
+        let MarksRequest { hold, among } = request;
         if view.cluster_version() < ClusterVersion::TRANSACTIONS {
             return Ok(None);
         }
-        let mut asked = JoinSet::new();
+
+        let mut requests = JoinSet::new();
         for node in others(&view) {
             let backups = self.clone();
-            asked.spawn(rondo_host::task(async move {
-                Some((node, backups.ask::<Option<OwnMark>>(node, &Question::Mark(hold), ANSWER_LIMIT).await??))
+            requests.spawn(rondo_host::task(async move {
+                let mark = backups.ask::<Option<OwnMark>>(node, &Question::Mark(hold), RESPONSE_LIMIT).await??;
+                Some((node, mark))
             }));
         }
-        let own = timeout(ANSWER_LIMIT, self.own_mark(hold)).await.ok().flatten().map(|mark| (view.this(), mark));
-        let answers: BTreeMap<_, _> = asked.join_all().await.into_iter().flatten().chain(own).collect();
-        let counts = |node: NodeId| answers.contains_key(&node) && among.as_ref().is_none_or(|it| it.contains(&node.0));
+
+        let own = timeout(RESPONSE_LIMIT, self.own_mark(hold)).await;
+        let mut marks: BTreeMap<NodeId, OwnMark> = requests.join_all().await.into_iter().flatten().collect();
+        if let Ok(Some(own)) = own {
+            marks.insert(view.this(), own);
+        }
+
+        // A member counts if it has responded. If the request lists members, it must also be one of them.
+        let is_listed = |node: NodeId| among.as_ref().is_none_or(|listed| listed.contains(&node.0));
+        let counts = |node: NodeId| marks.contains_key(&node) && is_listed(node);
+
         Ok(Some(Marks {
             epoch: view.topology().epoch().0,
-            of_members: answers.iter().map(|(node, own)| (node.0, own.mark)).collect(),
-            is_complete: view.topology().members().iter().all(|member| answers.contains_key(&member.id)),
+            of_members: marks.iter().map(|(node, reported)| (node.0, reported.mark)).collect(),
+            is_complete: view.topology().members().iter().all(|member| marks.contains_key(&member.id)),
             meets_majorities: self.meet_majorities(&view, counts),
-            is_quiet: answers.values().all(|own| own.is_quiet),
+            is_quiet: marks.values().all(|reported| reported.is_quiet),
         }))
     }
 
-    /// Whether the replicas that do not count are too few to accept the write of any register.
+    /// Whether every majority of every register's replicas includes a member that `counts`. No register can then be
+    /// written without one of those members.
     pub(super) fn meet_majorities(&self, view: &View, counts: impl Fn(NodeId) -> bool) -> bool {
         let mut registers = self.parts.buckets.by_quorums(view).into_keys().filter(|quorums| quorums.is_linearizable);
         registers.all(|quorums| {
@@ -66,31 +91,44 @@ impl Backups {
         })
     }
 
-    /// `None` if the store cannot be read.
+    /// Changes a hold on this member, and returns its mark. `None` if the store cannot be read.
     pub(super) async fn own_mark(&self, hold: Hold) -> Option<OwnMark> {
-        let (is_running, view) = (self.holds.change(hold), self.view().ok()?);
-        let (store, buckets) = (self.parts.store.clone(), self.parts.buckets.clone());
+        let runs_transaction = self.holds.change(hold);
+        let view = self.view().ok()?;
+        let store = self.parts.store.clone();
+        let buckets = self.parts.buckets.clone();
+
         let reading = spawn_blocking(move || {
-            // The mark comes first. Otherwise it could be that of a commit which the second look has missed.
+            // Read the mark first. Otherwise it could already include a commit that the search for intents has missed.
             let mark = store.registers().mark().ok()?;
-            Some(OwnMark { mark, is_quiet: !is_running && is_quiet(&store, &buckets, &view).ok()? })
+            if runs_transaction {
+                return Some(OwnMark { mark, is_quiet: false });
+            }
+
+            let is_quiet = is_quiet(&store, &buckets, &view).ok()?;
+            Some(OwnMark { mark, is_quiet })
         });
         reading.await.ok()?
     }
 }
 
-/// Whether every majority of these replicas has one that counts.
+/// Whether every majority of these replicas includes one that `counts`.
 pub(super) fn meets_every_majority(replicas: &[NodeId], counts: impl Fn(NodeId) -> bool) -> bool {
-    2 * replicas.iter().filter(|replica| !counts(**replica)).count() <= replicas.len()
+    let not_counting = replicas.iter().filter(|replica| !counts(**replica)).count();
+    2 * not_counting <= replicas.len()
 }
 
-/// Whether no key of this node has an intent that changes keys. The rows of a partition that has moved away stay for a while.
+/// Whether no key of this node has an intent that changes keys.
 pub(super) fn is_quiet(store: &Store, buckets: &Buckets, view: &View) -> Result<bool, StoreError> {
     let intents = store.registers().intents(None, INTENTS_MAX)?;
-    for (key, _) in intents.iter().filter(|(key, _)| is_owned(buckets, view, key.row())) {
-        if store.registers().has_changing_intent(key)? {
+
+    for (key, _) in &intents {
+        // The rows of a partition that has moved away stay on disk for a while, and do not count.
+        if is_replica_of_row(buckets, view, key.row()) && store.registers().has_changing_intent(key)? {
             return Ok(false);
         }
     }
-    Ok(intents.len() < INTENTS_MAX)
+
+    let has_seen_all = intents.len() < INTENTS_MAX;
+    Ok(has_seen_all)
 }

@@ -1,4 +1,7 @@
-//! How far a backup is, as a node sees it from the requests for pages. So `rondo backup` has to report nothing.
+//! Tracks the progress of a running backup, for the cluster's status.
+//!
+//! Each node counts the partitions for which it has received a request for a page. So `rondo backup` does not have to
+//! report its progress. A backup that stops sending requests before it is complete counts as interrupted.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,32 +15,39 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// The partitions that a backup has asked this node for.
 #[derive(Debug, Default)]
-pub(super) struct AskedPartitions {
+pub(super) struct RequestedPartitions {
     partitions: BTreeSet<PartitionId>,
-    first: Now,
-    last: Now,
+    first_request: Now,
+    last_request: Now,
 }
 
-impl AskedPartitions {
+impl RequestedPartitions {
     /// Notes a request for a page.
     pub(super) fn note(&mut self, partition: PartitionId, now: Now) {
-        if self.share(now).is_none() {
-            *self = Self { first: now, ..Self::default() };
+        if !self.is_running(now) {
+            // This is the first request of a new backup.
+            *self = Self { first_request: now, ..Self::default() };
         }
+
         self.partitions.insert(partition);
-        self.last = now;
+        self.last_request = now;
     }
 
     /// Whether a backup has begun and fallen silent.
     pub(super) fn is_interrupted(&self, now: Now) -> bool {
-        !self.partitions.is_empty() && self.share(now).is_none()
+        !self.partitions.is_empty() && !self.is_running(now)
     }
 
-    /// `None` if no backup runs.
+    /// The part of the running backup that has gone through this node. `None` if no backup is running.
     pub(super) fn share(&self, now: Now) -> Option<BackupShare> {
-        let is_running = !self.partitions.is_empty() && now < self.last + SILENCE_MAX;
-        let share = BackupShare { partitions: self.partitions.len() as u16, age: now.saturating_sub(self.first) };
-        is_running.then_some(share)
+        if !self.is_running(now) {
+            return None;
+        }
+        Some(BackupShare { partitions: self.partitions.len() as u16, age: now.saturating_sub(self.first_request) })
+    }
+
+    fn is_running(&self, now: Now) -> bool {
+        !self.partitions.is_empty() && now < self.last_request + SILENCE_MAX
     }
 }
 
@@ -47,7 +57,7 @@ mod tests {
 
     #[test]
     fn a_backup_that_is_silent_for_long_has_ended() {
-        let (mut asked, at) = (AskedPartitions::default(), Duration::from_secs);
+        let (mut asked, at) = (RequestedPartitions::default(), Duration::from_secs);
         assert_eq!(asked.share(at(1)), None);
         for (partition, second) in [(7, 2), (7, 3), (6, 4)] {
             asked.note(PartitionId(partition), at(second));

@@ -1,7 +1,13 @@
-//! A snapshot of all linearizable buckets, from which a backup copies them (B9). This file is the part of one member.
+//! One member's part of a snapshot of all linearizable buckets.
 //!
-//! `taking.rs` finds a moment at which no transaction is half done, and each member then pins its storage engine. That takes a few
-//! round trips, however large the data is. `rows.rs` later reads rows from the members that hold the snapshot.
+//! A backup copies these buckets from a snapshot, so that it has all of a transaction or nothing of it (B9). The member
+//! that the backup asks finds a moment at which no transaction is half done (`snapshot/taking.rs`). It does so by
+//! sending every member a series of [`SnapshotStep`]s, which this file carries out. To take its part, a member only
+//! pins its storage engine, so a snapshot takes a few round trips however large the data is. `snapshot/rows.rs` later
+//! reads rows from the parts.
+//!
+//! A part is not stored. The member drops it when the backup releases it or stops renewing it, or when the disk needs
+//! the space.
 
 pub(crate) mod rows;
 mod taking;
@@ -23,14 +29,14 @@ use super::marks::is_quiet;
 /// Maximum number of snapshots on a member. Each keeps a memtable in memory, and old tables on disk.
 const SNAPSHOTS_MAX: usize = 3;
 /// How long a snapshot waits for its confirmation.
-const UNCONFIRMED_LIFETIME: Duration = Duration::from_secs(5);
+const UNCONFIRMED_TTL: Duration = Duration::from_secs(5);
 /// How often a member checks whether it should drop a snapshot.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a member is asked to do about the snapshot with an id. The answer is an `Option<Standing>`. This is a wire format.
+/// What a member is asked to do about a snapshot. The response is an `Option<Standing>`. This is a wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Step {
-    /// Only answer.
+pub(crate) enum SnapshotStep {
+    /// Only respond.
     Look,
     /// Pause transactions that write.
     Pause,
@@ -38,13 +44,13 @@ pub(crate) enum Step {
     Take,
     /// End the pause, and serve rows from the snapshot.
     Confirm,
-    /// Keep the snapshot for another lifetime.
+    /// Keep the snapshot for another [`Snapshot::LIFETIME`].
     Renew,
     /// End the pause, and drop the snapshot.
     Release,
 }
 
-/// What a member has seen of transactions.
+/// What a member has seen of transactions. A transaction stores an *intent* in each of its keys until it is resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Standing {
     /// The epoch of its topology.
@@ -56,85 +62,104 @@ pub(crate) struct Standing {
 }
 
 /// This member's part of a snapshot.
-pub(super) struct Part {
+pub(super) struct SnapshotPart {
     registers: RegisterSnapshot,
     /// The replicas at the time of the snapshot. They hold its rows, wherever the partitions have moved since.
     view: Arc<View>,
-    /// The [stamp](crate::Buckets::last_conversion_us) at that time. A conversion replaces all registers of its bucket.
+    /// The [stamp of the last conversion](crate::Buckets::last_conversion_us) at that time. A later conversion makes
+    /// the part useless, because it replaces all registers of its bucket.
     converted_us: Option<u64>,
 }
 
 /// The snapshots on this member, by id.
 #[derive(Default)]
-pub(super) struct Snapshots(BTreeMap<u64, Held>);
+pub(super) struct Snapshots(BTreeMap<u64, HeldPart>);
 
-struct Held {
-    part: Arc<Part>,
+struct HeldPart {
+    part: Arc<SnapshotPart>,
     /// A request to take a snapshot can arrive late, when transactions run again. Such a snapshot is never confirmed.
     is_confirmed: bool,
+    /// When the part is dropped, unless it is renewed.
     until: Now,
 }
 
 impl Snapshots {
-    /// `None` unless this member holds the snapshot.
-    pub(super) fn part(&self, id: u64) -> Option<Arc<Part>> {
+    /// This member's part of a snapshot. `None` if it has none, or if the part is not confirmed.
+    pub(super) fn part(&self, id: u64) -> Option<Arc<SnapshotPart>> {
         self.0.get(&id).filter(|held| held.is_confirmed).map(|held| held.part.clone())
     }
 }
 
 impl Backups {
-    /// Carries out a step. `None` if this member takes no further part in the snapshot.
-    pub(super) async fn own_step(self: &Arc<Self>, id: u64, step: Step) -> Option<Standing> {
+    /// Carries out a step, and reports what this member has seen of transactions. `None` if this member takes no
+    /// further part in the snapshot.
+    pub(super) async fn run_snapshot_step(self: &Arc<Self>, id: u64, step: SnapshotStep) -> Option<Standing> {
         match step {
-            Step::Look => {}
-            Step::Pause => self.holds.pause(id),
-            Step::Take => self.pin(id)?,
-            Step::Confirm => {
+            SnapshotStep::Look => {}
+            SnapshotStep::Pause => self.holds.pause(id),
+            SnapshotStep::Take => self.take_part(id)?,
+            SnapshotStep::Confirm => {
                 self.holds.resume(id);
                 self.snapshots.lock().0.get_mut(&id)?.is_confirmed = true;
-                self.prolong(id)?;
+                self.renew_snapshot(id)?;
             }
-            Step::Renew => self.prolong(id)?,
-            Step::Release => {
+            SnapshotStep::Renew => self.renew_snapshot(id)?,
+            SnapshotStep::Release => {
                 self.holds.resume(id);
                 let released = self.snapshots.lock().0.remove(&id);
                 drop_aside(released).await;
                 return None;
             }
         }
-        self.standing().await
+
+        self.transaction_status().await
     }
 
     /// `None` if this member may lack writes that it has acknowledged, or cannot read its store.
-    async fn standing(&self) -> Option<Standing> {
-        let (store, buckets, view) = (self.parts.store.clone(), self.parts.buckets.clone(), self.view().ok()?);
+    async fn transaction_status(&self) -> Option<Standing> {
+        let store = self.parts.store.clone();
+        let buckets = self.parts.buckets.clone();
+        let view = self.view().ok()?;
+
         let reading = spawn_blocking(move || {
-            // The mark comes first. Otherwise it could be that of a commit which the search for intents has missed.
+            // Read the mark first. Otherwise it could already include a commit that the search for intents has missed.
             let mark = store.registers().mark().ok()?;
             let is_quiet = is_quiet(&store, &buckets, &view).ok()?;
-            let standing = Standing { epoch: view.topology().epoch().0, mark, is_quiet };
-            store.recovery().untrusted().is_empty().then_some(standing)
+
+            let may_lack_writes = !store.recovery().untrusted().is_empty();
+            if may_lack_writes {
+                return None;
+            }
+            Some(Standing { epoch: view.topology().epoch().0, mark, is_quiet })
         });
         reading.await.ok()?
     }
 
-    fn pin(self: &Arc<Self>, id: u64) -> Option<()> {
-        let (view, mut snapshots) = (self.view().ok()?, self.snapshots.lock());
+    /// Pins the storage engine. `None` if that fails, or if this member already holds too many snapshots.
+    fn take_part(self: &Arc<Self>, id: u64) -> Option<()> {
+        let view = self.view().ok()?;
+        let mut snapshots = self.snapshots.lock();
+
         let is_new = !snapshots.0.contains_key(&id);
         if is_new && snapshots.0.len() >= SNAPSHOTS_MAX {
             return None;
         }
+
         let converted_us = self.parts.buckets.last_conversion_us();
-        let part = Arc::new(Part { registers: self.parts.store.registers().snapshot().ok()?, view, converted_us });
-        let until = self.parts.clock.now() + UNCONFIRMED_LIFETIME;
-        snapshots.0.insert(id, Held { part, is_confirmed: false, until });
+        let registers = self.parts.store.registers().snapshot().ok()?;
+        let part = Arc::new(SnapshotPart { registers, view, converted_us });
+
+        let until = self.parts.clock.now() + UNCONFIRMED_TTL;
+        snapshots.0.insert(id, HeldPart { part, is_confirmed: false, until });
+
         if is_new {
             rondo_host::spawn(self.clone().drop_when_due(id));
         }
         Some(())
     }
 
-    fn prolong(&self, id: u64) -> Option<()> {
+    /// `None` unless this member holds a confirmed part of the snapshot.
+    fn renew_snapshot(&self, id: u64) -> Option<()> {
         let mut snapshots = self.snapshots.lock();
         let held = snapshots.0.get_mut(&id).filter(|held| held.is_confirmed)?;
         held.until = self.parts.clock.now() + Snapshot::LIFETIME;
@@ -143,17 +168,18 @@ impl Backups {
 
     /// Drops a snapshot that was not renewed, or whose space the disk needs. Clients' writes matter more than the backup.
     async fn drop_when_due(self: Arc<Self>, id: u64) {
-        let is_kept = |held: &Held| self.parts.clock.now() < held.until && !held.part.registers.needs_its_space();
+        let is_kept = |held: &HeldPart| self.parts.clock.now() < held.until && !held.part.registers.needs_its_space();
         while self.snapshots.lock().0.get(&id).is_some_and(is_kept) {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
+
         let dropped = self.snapshots.lock().0.remove(&id);
         drop_aside(dropped).await;
     }
 }
 
-/// Closing the last handle of a removed file can wait for the disk.
-async fn drop_aside(held: Option<Held>) {
+/// Drops a part on another thread, because closing the last handle of a removed file can wait for the disk.
+async fn drop_aside(held: Option<HeldPart>) {
     if let Some(held) = held {
         drop(spawn_blocking(move || drop(held)).await);
     }

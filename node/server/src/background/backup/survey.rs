@@ -1,5 +1,11 @@
-//! A survey lets replicas catch up in many partitions at once. So a backup waits for other nodes a few times, not for each
-//! partition, and it learns which ones are empty or unchanged.
+//! Surveys, with which the writer of a backup prepares many partitions at once.
+//!
+//! A partition is copied from one replica, its *source*. The source must first *catch up*, that is, fetch what the
+//! other replicas have. In a survey, each source catches up in all of its partitions together, and returns their Merkle
+//! roots. So a backup waits for other nodes a few times instead of once for each partition, and it can skip the
+//! partitions that are empty or unchanged.
+//!
+//! The node that receives the request ([`Backups::survey`]) splits it among the sources ([`Backups::own_survey`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,12 +19,14 @@ use tokio::time::timeout;
 
 use super::{BackupError, Backups, FIRST_PAGE_LIMIT, Question, WORK_MAX};
 
+/// Whether the cluster version supports surveys.
 pub(super) fn has_surveys(view: &View) -> bool {
     view.cluster_version().0 >= SURVEYS_SINCE
 }
 
 impl Backups {
-    /// Returns a result for each partition. Where there is none, a request for a page tries all replicas, and says what is wrong.
+    /// Returns a result for each partition, or `None` where no replica has caught up. A request for a page of such a
+    /// partition tries all replicas, and says what is wrong.
     pub async fn survey(self: &Arc<Self>, request: SurveyRequest) -> Result<Vec<Option<Surveyed>>, BackupError> {
         let survey = self.control.spawn(rondo_host::task(self.clone().collect_survey(request)));
         // Without a result, this node is stopping.
@@ -27,42 +35,55 @@ impl Backups {
 
     async fn collect_survey(self: Arc<Self>, request: SurveyRequest) -> Result<Vec<Option<Surveyed>>, BackupError> {
         let SurveyRequest { partitions, without } = request;
-        let (view, mut shares) = (self.view()?, BTreeMap::<NodeId, Vec<PartitionId>>::new());
+        let view = self.view()?;
         if partitions.end > view.partitions().get() {
             return Err(BackupError::NoSuchPartition { last: view.partitions().get() - 1 });
         }
         let partitions = partitions.map(PartitionId);
-        for partition in partitions.clone().filter(|_| has_surveys(&view)) {
-            if let Some(&source) = self.sources(&view, partition, &without).first() {
-                shares.entry(source).or_default().push(partition);
+
+        let mut by_source = BTreeMap::<NodeId, Vec<PartitionId>>::new();
+        if has_surveys(&view) {
+            for partition in partitions.clone() {
+                if let Some(&source) = self.sources(&view, partition, &without).first() {
+                    by_source.entry(source).or_default().push(partition);
+                }
             }
         }
-        let mut asked = JoinSet::new();
-        for (source, share) in shares {
-            let (backups, without) = (self.clone(), without.clone());
-            asked.spawn(rondo_host::task(async move {
-                let found = backups.survey_by(source, share.clone(), without).await;
-                share.into_iter().zip(found.unwrap_or_default())
+
+        let mut requests = JoinSet::new();
+        for (source, share) in by_source {
+            let backups = self.clone();
+            let without = without.clone();
+            requests.spawn(rondo_host::task(async move {
+                let results = backups.survey_at(source, share.clone(), without).await;
+                share.into_iter().zip(results.unwrap_or_default())
             }));
         }
-        let found: BTreeMap<_, _> = asked.join_all().await.into_iter().flatten().collect();
-        Ok(partitions.map(|partition| *found.get(&partition)?).collect())
+
+        let results: BTreeMap<_, _> = requests.join_all().await.into_iter().flatten().collect();
+        Ok(partitions.map(|partition| results.get(&partition).copied().flatten()).collect())
     }
 
-    async fn survey_by(
+    /// Has one source, which may be this node, survey these partitions. Returns `None` if it fails or does not respond.
+    async fn survey_at(
         &self,
         source: NodeId,
         partitions: Vec<PartitionId>,
         without: Vec<String>,
     ) -> Option<Vec<Option<Surveyed>>> {
-        match source == self.view().ok()?.this() {
-            true => self.own_survey(partitions, &without).await,
-            false if without.is_empty() => self.ask(source, &Question::Survey(partitions), FIRST_PAGE_LIMIT).await,
-            false => self.ask(source, &Question::SurveyWithout(partitions, without), FIRST_PAGE_LIMIT).await,
+        if source == self.view().ok()?.this() {
+            return self.own_survey(partitions, &without).await;
         }
+
+        let question = if without.is_empty() {
+            Question::Survey(partitions)
+        } else {
+            Question::SurveyWithout(partitions, without)
+        };
+        self.ask(source, &question, FIRST_PAGE_LIMIT).await
     }
 
-    /// Catches up in these partitions, and returns a result for each.
+    /// Catches up in these ascending partitions, without the members of some regions, and returns a result for each.
     pub(super) async fn own_survey(
         &self,
         partitions: Vec<PartitionId>,
@@ -72,42 +93,68 @@ impl Backups {
     }
 
     async fn make_survey(&self, partitions: Vec<PartitionId>, without: &[String]) -> Option<Vec<Option<Surveyed>>> {
-        let (view, _permit) = (self.view().ok()?, self.pages.try_acquire().ok()?);
+        let view = self.view().ok()?;
+        let _permit = self.pages.try_acquire().ok()?;
+
+        // A bucket lacks keys while it is being converted. So no conversion may be running now, or begin before the
+        // digests are taken.
         let converted_us = self.parts.buckets.last_conversion_us()?;
-        let whole = self.whole(&partitions, without);
-        let mut complete = timeout(WORK_MAX, self.catch_up(&view, &whole, without)).await.ok()?.ok()?;
-        complete.retain(|partition, replicas| self.check_replicas(&view, *partition, replicas, without).is_ok());
-        let (store, source) = (self.parts.store.clone(), view.this().0);
-        let mut found = spawn_blocking(move || digests(&store, &view, complete.into_keys())).await.ok()?;
+
+        let servable = self.servable_partitions(&partitions, without);
+        let catching_up = timeout(WORK_MAX, self.catch_up(&view, &servable, without));
+        let Ok(Ok(mut synced)) = catching_up.await else { return None };
+        synced.retain(|partition, replicas| self.check_replicas(&view, *partition, replicas, without).is_ok());
+
+        let store = self.parts.store.clone();
+        let source = view.this().0;
+        let mut roots = spawn_blocking(move || merkle_roots(&store, &view, synced.into_keys())).await.ok()?;
+
         if self.parts.buckets.last_conversion_us() != Some(converted_us) {
             return None;
         }
-        // Check this last, so that rows that were lost or removed meanwhile are not missed.
-        let whole = self.whole(&whole, without);
-        found.retain(|partition, _| whole.binary_search(partition).is_ok());
-        Some(
-            partitions
-                .iter()
-                .map(|partition| found.remove(partition).map(|digest| Surveyed { source, digest }))
-                .collect(),
-        )
+
+        // Check this again at the end, in case this node has lost or removed rows in the meantime.
+        let still_servable = self.servable_partitions(&servable, without);
+        roots.retain(|partition, _| still_servable.binary_search(partition).is_ok());
+
+        let results = partitions.iter().map(|partition| {
+            let digest = roots.remove(partition)?;
+            Some(Surveyed { source, digest })
+        });
+        Some(results.collect())
     }
 }
 
-/// The Merkle roots of ascending partitions. A backup asks for no page where that is 0, so the engine must confirm it.
-fn digests(
+/// The Merkle roots of ascending partitions. A root is `None` if it is not known.
+///
+/// A backup requests no page of a partition whose root is 0, so the engine must confirm that the partition is empty.
+fn merkle_roots(
     store: &Store,
     view: &View,
     partitions: impl Iterator<Item = PartitionId>,
 ) -> BTreeMap<PartitionId, Option<u64>> {
-    let root = |partition: PartitionId| (partition, store.merkle().root(partition));
-    let mut roots: Vec<(PartitionId, Option<u64>)> = partitions.map(root).collect();
-    // One scan covers neighbours that are empty.
-    for empty in roots.chunk_by_mut(|a, b| a.0.0 + 1 == b.0.0 && a.1 == b.1).filter(|run| run[0].1 == Some(0)) {
-        let [(first, _), (_, last)] = [0, empty.len() - 1].map(|at| view.partitions().tokens(empty[at].0));
-        if !store.scan_tokens((first, last), None, 1, 1).is_ok_and(|scan| scan.last.is_none()) {
-            empty.iter_mut().for_each(|(_, root)| *root = None);
+    let mut roots: Vec<(PartitionId, Option<u64>)> =
+        partitions.map(|partition| (partition, store.merkle().root(partition))).collect();
+
+    // One scan covers a whole run of adjacent partitions that seem to be empty.
+    let runs =
+        roots.chunk_by_mut(|(left, left_root), (right, right_root)| left.0 + 1 == right.0 && left_root == right_root);
+    for run in runs {
+        let (first_partition, root) = run[0];
+        let (last_partition, _) = run[run.len() - 1];
+        if root != Some(0) {
+            continue;
+        }
+
+        let (first_token, _) = view.partitions().tokens(first_partition);
+        let (_, last_token) = view.partitions().tokens(last_partition);
+        let is_empty = store.scan_tokens((first_token, last_token), None, 1, 1).is_ok_and(|scan| scan.last.is_none());
+        if !is_empty {
+            for (_, root) in run {
+                *root = None;
+            }
         }
     }
+
     roots.into_iter().collect()
 }

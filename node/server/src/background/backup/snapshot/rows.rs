@@ -1,8 +1,12 @@
-//! Replaces the registers in a page by their versions in a snapshot (B9).
+//! Rewinds a page of a backup: replaces its registers with the versions that they had in a snapshot (B9).
 //!
-//! The replica that sends the page has caught up with the others since the snapshot was taken. So if one of its rows is still the
-//! one in its own part of the snapshot, no majority had a later version. For any other row, its part may have lagged behind, and
-//! it asks the other replicas for theirs.
+//! Each member holds its own *part* of the snapshot, which is its store at that moment. A part can lack a write that a
+//! majority already had. The replica that sends the page has caught up with the others since then, so there are two
+//! cases for each register:
+//!
+//! - Its current row equals the row in the replica's own part. Then no majority had a later version, and the row stays.
+//! - The row has changed. The own part may have lagged behind, so the replica asks the other replicas for the row in
+//!   their parts, and merges the versions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,9 +22,9 @@ use rondo_storage::store::StoreError;
 use rondo_storage::versions::{Generation, Object};
 use tokio::task::JoinSet;
 
-use super::Part;
+use super::SnapshotPart;
 use crate::background::backup::marks::meets_every_majority;
-use crate::background::backup::source::{BYTES_MAX, Scanned};
+use crate::background::backup::source::{BYTES_MAX, ScannedPage};
 use crate::background::backup::{BackupError, Backups, Question, interrupted};
 use crate::catalogue::buckets::Buckets;
 
@@ -28,35 +32,37 @@ use crate::catalogue::buckets::Buckets;
 const ROWS_LIMIT: Duration = Duration::from_secs(10);
 
 /// A row key, and the digest of the version that the asking member has in its part of the snapshot.
-pub(crate) type Wanted = (Bytes, Option<u64>);
-/// For the first rows that were wanted, at least one: the envelope in the snapshot, if it exists and has another digest.
+pub(crate) type WantedRow = (Bytes, Option<u64>);
+/// The response to a list of [`WantedRow`]s, in the same order. It may end early, but has at least one entry. An entry
+/// is the envelope in the member's part, or `None` if the part lacks the row or has the same digest.
 pub(crate) type Differing = Vec<Option<Bytes>>;
 
 /// A register that has changed since the snapshot.
-struct Changed {
-    /// Its place in the page.
-    place: usize,
-    /// The latest version that the parts asked so far have.
-    before: Option<Bytes>,
+struct ChangedRegister {
+    /// Its index in the page.
+    index: usize,
+    /// The merged envelope from the parts that were read so far. `None` if none of them has the key.
+    in_snapshot: Option<Bytes>,
 }
 
-/// The changed registers of a page, and who owned them at the time of the snapshot.
+/// The changed registers of a page, and their replicas at the time of the snapshot.
 #[derive(Default)]
-struct Changes {
-    rows: Vec<Changed>,
+struct ChangedRegisters {
+    rows: Vec<ChangedRegister>,
     /// One list for each N among their buckets.
     replicas: BTreeSet<NodeList>,
 }
 
 impl Backups {
     /// This member's part of a snapshot, if it can send the pages of a partition from it.
-    pub(in crate::background::backup) fn part_for(&self, id: u64, partition: PartitionId) -> Option<Arc<Part>> {
+    pub(in crate::background::backup) fn part_for(&self, id: u64, partition: PartitionId) -> Option<Arc<SnapshotPart>> {
         let part = self.snapshots.lock().part(id)?;
         if part.converted_us != self.parts.buckets.last_conversion_us() {
             return None;
         }
 
-        // A later replica may have copied the partition from a member that has reaped some of its keys.
+        // A member that became a replica after the snapshot may have copied the partition from a member that had
+        // already reaped some of its keys.
         let was_replica = |replicas: NodeList| replicas.contains(&part.view.this());
         let can_send = self.replicas_of_registers(&part.view, partition).into_iter().any(was_replica);
         can_send.then_some(part)
@@ -72,34 +78,45 @@ impl Backups {
         registers.map(|quorums| quorums.placement(view, partition).read_set().into()).collect()
     }
 
-    /// Returns the rows with their registers as the snapshot has them. The page ends earlier if those are larger.
-    pub(in crate::background::backup) async fn rewind(
+    /// Returns the page with its registers as the snapshot has them. The page ends earlier if those are larger.
+    pub(in crate::background::backup) async fn rewind_to_snapshot(
         self: &Arc<Self>,
-        (id, part): (u64, Arc<Part>),
+        id: u64,
+        part: Arc<SnapshotPart>,
         partition: PartitionId,
-        mut scanned: Scanned,
-    ) -> Result<Scanned, BackupError> {
-        let (view, buckets) = (self.view()?, self.parts.buckets.clone());
-        let comparing = spawn_blocking(move || Ok((part.changes(&buckets, &mut scanned)?, scanned)));
-        let compared: Result<_, StoreError> = comparing.await.map_err(|_| BackupError::NotServing)?;
-        let (Changes { mut rows, replicas }, mut scanned) = compared.map_err(|_| BackupError::SnapshotLost)?;
+        mut scanned: ScannedPage,
+    ) -> Result<ScannedPage, BackupError> {
+        let view = self.view()?;
+        let buckets = self.parts.buckets.clone();
 
-        let digest = |changed: &Changed| changed.before.as_ref().and_then(|envelope| Object::digest(envelope));
-        let wanted = rows.iter().map(|changed| (scanned.rows[changed.place].0.clone(), digest(changed))).collect();
-        for differing in self.ask_replicas(&view, partition, &replicas, Question::SnapshotRows(id, wanted)).await? {
-            if let Some(unanswered) = rows.get(differing.len()) {
-                scanned.end_before(unanswered.place);
+        let comparing = spawn_blocking(move || {
+            let changed = part.changed_registers(&buckets, &mut scanned).map_err(|_| BackupError::SnapshotLost)?;
+            Ok::<_, BackupError>((changed, scanned))
+        });
+        let (changed, mut scanned) = comparing.await.map_err(|_| BackupError::NotServing)??;
+        let ChangedRegisters { mut rows, replicas } = changed;
+
+        let wanted = rows.iter().map(|register| register.to_wanted_row(&scanned)).collect();
+        let responses = self.ask_replicas(&view, partition, &replicas, Question::SnapshotRows(id, wanted)).await?;
+
+        for differing in responses {
+            // A response ends early if its rows are large. The page must then end there too.
+            if let Some(first_left_out) = rows.get(differing.len()) {
+                scanned.end_before(first_left_out.index);
                 rows.truncate(differing.len());
             }
-            for (changed, other) in rows.iter_mut().zip(differing) {
-                changed.merge(other).map_err(|_| BackupError::SnapshotLost)?;
+
+            for (register, envelope) in rows.iter_mut().zip(differing) {
+                register.merge(envelope).map_err(|_| BackupError::SnapshotLost)?;
             }
         }
-        replace(&mut scanned, rows);
+
+        replace_registers(&mut scanned, rows);
         Ok(scanned)
     }
 
-    /// Returns answers until they come from enough replicas that one of them has each version of a majority.
+    /// Asks the other replicas, and collects responses until every majority includes this node or a replica that has
+    /// responded. Each version that a majority had is then in one of their parts.
     async fn ask_replicas(
         self: &Arc<Self>,
         view: &View,
@@ -107,67 +124,95 @@ impl Backups {
         replicas: &BTreeSet<NodeList>,
         question: Question,
     ) -> Result<Vec<Differing>, BackupError> {
-        let (mut asked, question) = (JoinSet::new(), Arc::new(question));
-        let is_asked = |node: &NodeId| *node != view.this() && view.liveness(*node) != Liveness::Down;
-        for node in BTreeSet::from_iter(replicas.iter().flatten().copied().filter(is_asked)) {
-            let (backups, question) = (self.clone(), question.clone());
-            asked.spawn(rondo_host::task(async move {
-                (node, backups.ask::<Option<Differing>>(node, &question, ROWS_LIMIT).await)
+        let question = Arc::new(question);
+        let is_live_peer = |node: &NodeId| *node != view.this() && view.liveness(*node) != Liveness::Down;
+        let peers = BTreeSet::from_iter(replicas.iter().flatten().copied().filter(is_live_peer));
+
+        let mut requests = JoinSet::new();
+        for node in peers {
+            let backups = self.clone();
+            let question = question.clone();
+            requests.spawn(rondo_host::task(async move {
+                let response = backups.ask::<Option<Differing>>(node, &question, ROWS_LIMIT).await;
+                (node, response)
             }));
         }
-        let (mut answered, mut answers, mut failure) = (vec![view.this()], Vec::new(), BackupError::SnapshotLost);
-        while !replicas.iter().all(|replicas| meets_every_majority(replicas, |node| answered.contains(&node))) {
-            match asked.join_next().await {
-                Some(Ok((node, Some(Some(differing))))) if !differing.is_empty() => {
-                    answered.push(node);
-                    answers.extend((!mutant("trusts its own part of a snapshot")).then_some(differing));
-                }
-                Some(Ok((node, None))) => failure = interrupted(view, partition, node, "is not responding"),
-                // That member does not hold the snapshot.
-                Some(_) => {}
-                None => return Err(failure),
+
+        let mut responded = vec![view.this()];
+        let mut responses = Vec::new();
+        let mut failure = BackupError::SnapshotLost;
+
+        while !replicas.iter().all(|replicas| meets_every_majority(replicas, |node| responded.contains(&node))) {
+            let Some(joined) = requests.join_next().await else { return Err(failure) };
+            let Ok((node, response)) = joined else { continue };
+
+            let Some(response) = response else {
+                failure = interrupted(view, partition, node, "is not responding");
+                continue;
+            };
+
+            // A member that sends no rows does not hold the snapshot.
+            let differing = response.unwrap_or_default();
+            if differing.is_empty() {
+                continue;
             }
+
+            responded.push(node);
+            if mutant("trusts its own part of a snapshot") {
+                continue;
+            }
+            responses.push(differing);
         }
-        Ok(answers)
+
+        Ok(responses)
     }
 
     /// Answers [`Question::SnapshotRows`]. `None` if this member does not hold the snapshot, or cannot read it.
     pub(in crate::background::backup) async fn own_snapshot_rows(
         &self,
         id: u64,
-        wanted: Vec<Wanted>,
+        wanted: Vec<WantedRow>,
     ) -> Option<Differing> {
         let part = self.snapshots.lock().part(id)?;
         spawn_blocking(move || part.differing(&wanted).ok()).await.ok()?
     }
 }
 
-impl Part {
-    /// Finds the registers of a page that differ from this part, and ends the page where their old versions exceed its size.
-    fn changes(&self, buckets: &Buckets, scanned: &mut Scanned) -> Result<Changes, StoreError> {
-        let (mut changes, mut bytes) = (Changes::default(), 0);
-        for (place, (row, current)) in scanned.rows.iter().enumerate() {
+impl SnapshotPart {
+    /// Finds the registers of a page that differ from this part. Ends the page early if their old versions fill it.
+    fn changed_registers(&self, buckets: &Buckets, scanned: &mut ScannedPage) -> Result<ChangedRegisters, StoreError> {
+        let mut changes = ChangedRegisters::default();
+        let mut bytes = 0;
+
+        for (index, (row, current)) in scanned.rows.iter().enumerate() {
             if bytes >= BYTES_MAX {
-                scanned.end_before(place);
+                scanned.end_before(index);
                 break;
             }
+
             let key = Key::from_row(row.clone()).map_err(|_| StoreError::Damaged)?;
             if !buckets.get(key.bucket()).is_linearizable() {
                 continue;
             }
-            let before = self.registers.row(row)?;
-            if before.as_ref() != Some(current) {
-                bytes += before.as_ref().map_or(0, Bytes::len);
+
+            let in_snapshot = self.registers.row(row)?;
+            if in_snapshot.as_ref() != Some(current) {
+                bytes += in_snapshot.as_ref().map_or(0, Bytes::len);
+
                 let n = buckets.quorums(&self.view, key.bucket()).n;
                 changes.replicas.insert(self.view.placement(key.token(), n).read_set().into());
-                changes.rows.push(Changed { place, before });
+                changes.rows.push(ChangedRegister { index, in_snapshot });
             }
         }
+
         Ok(changes)
     }
 
-    fn differing(&self, wanted: &[Wanted]) -> Result<Differing, StoreError> {
-        let (mut differing, mut bytes) = (Differing::new(), 0);
+    /// Reads the wanted rows from this part, until they fill a page.
+    fn differing(&self, wanted: &[WantedRow]) -> Result<Differing, StoreError> {
+        let mut differing = Differing::new();
+        let mut bytes = 0;
+
         for (row, digest) in wanted {
             let envelope = self.registers.row(row)?.filter(|envelope| Object::digest(envelope) != *digest);
             bytes += envelope.as_ref().map_or(0, Bytes::len);
@@ -176,34 +221,51 @@ impl Part {
                 break;
             }
         }
+
         Ok(differing)
     }
 }
 
-impl Changed {
+impl ChangedRegister {
+    fn to_wanted_row(&self, scanned: &ScannedPage) -> WantedRow {
+        let (row, _) = &scanned.rows[self.index];
+        let digest = self.in_snapshot.as_ref().and_then(|envelope| Object::digest(envelope));
+        (row.clone(), digest)
+    }
+
+    /// Merges the envelope from another member's part, if that member has sent one.
     fn merge(&mut self, other: Option<Bytes>) -> Result<(), StoreError> {
         let Some(other) = other else { return Ok(()) };
         reached("parts of a snapshot that differ");
+
         let decode = |envelope: &Bytes| Object::decode(envelope).map_err(|_| StoreError::Damaged);
         let mut merged = decode(&other)?;
-        if let Some(own) = &self.before {
+        if let Some(own) = &self.in_snapshot {
             merged.merge(decode(own)?);
         }
-        self.before = Some(merged.encode());
+
+        self.in_snapshot = Some(merged.encode());
         Ok(())
     }
 }
 
 /// Puts the old versions into the page, and removes the keys that were created after the snapshot.
-fn replace(scanned: &mut Scanned, changed: Vec<Changed>) {
+fn replace_registers(scanned: &mut ScannedPage, changed: Vec<ChangedRegister>) {
     let mut changed = changed.into_iter().peekable();
-    let rewound = |(place, (row, current)): (usize, (Bytes, Bytes))| {
-        let Some(Changed { before, .. }) = changed.next_if(|changed| changed.place == place) else {
-            return Some((row, current));
+    let current_rows = std::mem::take(&mut scanned.rows);
+
+    for (index, (row, current)) in current_rows.into_iter().enumerate() {
+        let Some(register) = changed.next_if(|register| register.index == index) else {
+            scanned.rows.push((row, current));
+            continue;
         };
         reached("rows from a snapshot");
+
         // A version of an earlier generation belongs to a bucket that was dropped.
-        Some((row, before.filter(|before| Generation::of(before) >= Generation::of(&current))?))
-    };
-    scanned.rows = std::mem::take(&mut scanned.rows).into_iter().enumerate().filter_map(rewound).collect();
+        if let Some(old) = register.in_snapshot
+            && Generation::of(&old) >= Generation::of(&current)
+        {
+            scanned.rows.push((row, old));
+        }
+    }
 }

@@ -1,16 +1,21 @@
-//! Takes a snapshot on all members, at a moment when no transaction is half done (B9).
+//! Takes a snapshot on all members, at a moment when no transaction is half done (B9). The member that a backup asks
+//! for the snapshot runs this code.
 //!
-//! The members pause new transactions, but that proves nothing: a member that is cut off does not know of the pause. The proof
-//! takes three rounds, each of which begins after the previous one has ended:
+//! A transaction stores an *intent* in each of its keys, and commits by changing one of them, the *primary*. The
+//! primary is released only after every key has its new version. A member is *quiet* if it has no intent that changes
+//! keys. Its *mark* is a number that changes whenever it stores such an intent.
 //!
-//! 1. Each member tells its mark, and whether it is quiet.
+//! The members pause new transactions, but that proves nothing: a member that is cut off does not know of the pause.
+//! The proof takes three rounds, each of which begins after the previous one has ended:
+//!
+//! 1. Each member reports its mark, and whether it is quiet.
 //! 2. Each member takes its snapshot.
-//! 3. Each member tells its mark again.
+//! 3. Each member reports its mark again.
 //!
-//! A *witness* is a member that was quiet, and whose mark has not changed. If the witnesses meet every majority, one of them stores
-//! the commit of each transaction:
+//! A *witness* is a member that was quiet, and whose mark has not changed. The snapshot is valid if every majority of
+//! replicas includes a witness. A majority stores each commit, so some witness stores it at one of these times:
 //!
-//! | that witness stores the commit | what the snapshots have |
+//! | that witness stores the commit | what the snapshots have of the transaction |
 //! |---|---|
 //! | before round 1 | All of it. The witness was quiet, so the primary was released, and a majority had each new version. |
 //! | between rounds 1 and 3 | This cannot happen, because its mark would have changed. |
@@ -26,21 +31,21 @@ use rondo_simulation::{mutant, reached};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Standing, Step};
+use super::{SnapshotStep, Standing};
 use crate::background::backup::hold::PAUSE_MAX;
 use crate::background::backup::{BackupError, Backups, Question, others};
 
-/// A member that takes longer to answer is left out of the attempt.
+/// A member that takes longer to respond is left out of the attempt.
 const ROUND_LIMIT: Duration = Duration::from_millis(500);
-/// Time between two looks while transactions finish.
+/// How often the members are polled while transactions finish.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The members that still take part, with their last answers.
-type Answers = BTreeMap<NodeId, Standing>;
+/// The members that still take part, with their latest responses.
+type Participants = BTreeMap<NodeId, Standing>;
 
 /// Why an attempt has failed.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-enum Obstacle {
+enum SnapshotFailure {
     #[error("too few replicas can take part, because members are down, slow, short of disk space or being refilled")]
     TooFewMembers,
     #[error("running transactions did not finish in time")]
@@ -48,7 +53,7 @@ enum Obstacle {
 }
 
 /// One attempt to take a snapshot.
-struct Attempt {
+struct SnapshotAttempt {
     backups: Arc<Backups>,
     view: Arc<View>,
     id: u64,
@@ -64,108 +69,161 @@ impl Backups {
 
     async fn direct_snapshot(self: Arc<Self>, request: SnapshotRequest) -> Result<SnapshotAnswer, BackupError> {
         let view = self.view()?;
-        // Snapshots store nothing, so they need no finished upgrade. A member of release 0.4.0 gives no answer, and takes no part.
+
+        // Snapshots store nothing, so they need no finished upgrade. A member of release 0.4.0 does not respond, and
+        // takes no part.
         if view.cluster_version() < ClusterVersion::TRANSACTIONS {
             return Ok(SnapshotAnswer::Unsupported);
         }
+
         let (id, step) = match request {
-            SnapshotRequest::Take => return Ok(Attempt { backups: self, view, id: rondo_host::random() }.run().await),
-            SnapshotRequest::Renew(id) => (id, Step::Renew),
-            SnapshotRequest::Release(id) => (id, Step::Release),
+            SnapshotRequest::Take => {
+                let attempt = SnapshotAttempt { backups: self, view, id: rondo_host::random() };
+                return Ok(attempt.run().await);
+            }
+            SnapshotRequest::Renew(id) => (id, SnapshotStep::Renew),
+            SnapshotRequest::Release(id) => (id, SnapshotStep::Release),
         };
-        let attempt = Attempt { backups: self, view, id };
+
+        let attempt = SnapshotAttempt { backups: self, view, id };
         attempt.round(attempt.everyone(), step).await;
         Ok(SnapshotAnswer::Done)
     }
 
-    async fn step_of(self: Arc<Self>, node: NodeId, id: u64, step: Step) -> Option<(NodeId, Standing)> {
-        let standing = match node == self.view().ok()?.this() {
-            true => timeout(ROUND_LIMIT, self.own_step(id, step)).await.ok()?,
-            false => self.ask(node, &Question::Snapshot(id, step), ROUND_LIMIT).await?,
+    /// Has a member, which may be this node, carry out a step. `None` if it is too slow or takes no further part.
+    async fn send_snapshot_step(
+        self: Arc<Self>,
+        node: NodeId,
+        id: u64,
+        step: SnapshotStep,
+    ) -> Option<(NodeId, Standing)> {
+        let standing = if node == self.view().ok()?.this() {
+            timeout(ROUND_LIMIT, self.run_snapshot_step(id, step)).await.ok()?
+        } else {
+            self.ask(node, &Question::Snapshot(id, step), ROUND_LIMIT).await?
         };
         Some((node, standing?))
     }
 }
 
-impl Attempt {
+impl SnapshotAttempt {
     async fn run(self) -> SnapshotAnswer {
-        // A member that hangs costs its round the whole limit. This round finds it before any client waits.
-        let prompt = self.round(self.everyone(), Step::Look).await;
-        if let Err(obstacle) = self.check_members(&prompt) {
-            return SnapshotAnswer::Failed(obstacle.to_string());
+        // A member that hangs makes a round last until its time limit. This round finds such members before any client
+        // has to wait.
+        let responsive = self.round(self.everyone(), SnapshotStep::Look).await;
+        if let Err(failure) = self.check_members(&responsive) {
+            return SnapshotAnswer::Failed(failure.to_string());
         }
-        match self.take_and_confirm(&prompt).await {
+
+        match self.take_and_confirm(&responsive).await {
             Ok(holders) => {
                 reached("snapshots taken");
                 SnapshotAnswer::Taken(Snapshot { id: self.id, holders: holders.keys().map(|node| node.0).collect() })
             }
-            Err(obstacle) => {
-                self.tell_all_but(&Answers::new(), Step::Release);
-                SnapshotAnswer::Failed(obstacle.to_string())
+            Err(failure) => {
+                self.tell_all_but(&Participants::new(), SnapshotStep::Release);
+                SnapshotAnswer::Failed(failure.to_string())
             }
         }
     }
 
-    /// Returns the members that hold the snapshot.
-    async fn take_and_confirm(&self, prompt: &Answers) -> Result<Answers, Obstacle> {
+    /// Pauses transactions, takes the snapshot and ends the pause. Returns the members that hold the snapshot.
+    async fn take_and_confirm(&self, responsive: &Participants) -> Result<Participants, SnapshotFailure> {
         let began = Instant::now();
-        // The others may still coordinate transactions.
-        self.tell_all_but(prompt, Step::Pause);
-        let paused = self.round(prompt.keys().copied(), Step::Pause).await;
-        let taken = timeout(PAUSE_MAX, self.take(paused)).await.map_err(|_| Obstacle::Unfinished)??;
-        self.tell_all_but(&taken, Step::Release);
-        let holders = self.round(taken.keys().copied(), Step::Confirm).await;
+
+        // The members that take no part may still coordinate transactions, so they are told to pause too.
+        self.tell_all_but(responsive, SnapshotStep::Pause);
+        let paused = self.round(responsive.keys().copied(), SnapshotStep::Pause).await;
+
+        let taking = timeout(PAUSE_MAX, self.take(paused));
+        let taken = taking.await.map_err(|_| SnapshotFailure::Unfinished)??;
+
+        // Both of these steps end the pause.
+        self.tell_all_but(&taken, SnapshotStep::Release);
+        let holders = self.round(taken.keys().copied(), SnapshotStep::Confirm).await;
         self.check_members(&holders)?;
+
         tracing::info!(paused_ms = began.elapsed().as_millis(), "took a snapshot for a backup");
         Ok(holders)
     }
 
-    /// Repeats the three rounds until there are enough witnesses. Returns the members that have taken the snapshot.
-    async fn take(&self, mut first: Answers) -> Result<Answers, Obstacle> {
+    /// Repeats the three rounds until there are enough witnesses. `before` has the responses of round 1. Returns the
+    /// members that have taken the snapshot.
+    async fn take(&self, mut before: Participants) -> Result<Participants, SnapshotFailure> {
         loop {
-            self.check_members(&first)?;
-            let is_quiet =
-                |node| first.get(&node).is_some_and(|it| it.is_quiet) || mutant("takes snapshots amid transactions");
-            if !self.backups.meet_majorities(&self.view, is_quiet) {
+            self.check_members(&before)?;
+
+            // Repeat round 1 until enough members are quiet.
+            if !self.are_enough_quiet(&before) {
                 sleep(LOOK_INTERVAL).await;
-                first = self.round(first.keys().copied(), Step::Look).await;
+                before = self.round(before.keys().copied(), SnapshotStep::Look).await;
                 continue;
             }
-            let taken = self.round(first.keys().copied(), Step::Take).await;
-            let last = self.round(taken.keys().copied(), Step::Look).await;
-            let is_witness = |node| is_quiet(node) && last.get(&node).is_some_and(|it| it.mark == first[&node].mark);
-            if self.backups.meet_majorities(&self.view, is_witness) || mutant("takes snapshots amid transactions") {
-                return Ok(last);
+
+            let taken = self.round(before.keys().copied(), SnapshotStep::Take).await;
+            let after = self.round(taken.keys().copied(), SnapshotStep::Look).await;
+
+            if self.backups.meet_majorities(&self.view, |node| is_witness(node, &before, &after)) {
+                return Ok(after);
             }
+            if mutant("takes snapshots amid transactions") {
+                return Ok(after);
+            }
+
+            // Round 3 of this try serves as round 1 of the next.
             reached("snapshots that a transaction has spoilt");
-            first = last;
+            before = after;
         }
     }
 
-    fn check_members(&self, answers: &Answers) -> Result<(), Obstacle> {
-        let are_enough = self.backups.meet_majorities(&self.view, |node| answers.contains_key(&node));
-        are_enough.then_some(()).ok_or(Obstacle::TooFewMembers)
+    /// Whether every majority of replicas includes a member that is quiet.
+    fn are_enough_quiet(&self, members: &Participants) -> bool {
+        self.backups.meet_majorities(&self.view, |node| {
+            if mutant("takes snapshots amid transactions") {
+                return true;
+            }
+            members.get(&node).is_some_and(|standing| standing.is_quiet)
+        })
     }
 
+    /// Fails unless every majority of replicas includes one of these members.
+    fn check_members(&self, members: &Participants) -> Result<(), SnapshotFailure> {
+        let are_enough = self.backups.meet_majorities(&self.view, |node| members.contains_key(&node));
+        if are_enough { Ok(()) } else { Err(SnapshotFailure::TooFewMembers) }
+    }
+
+    /// The members that are not down, including this node.
     fn everyone(&self) -> Vec<NodeId> {
-        others(&self.view).into_iter().chain([self.view.this()]).collect()
+        let mut members = others(&self.view);
+        members.push(self.view.this());
+        members
     }
 
-    /// Returns the answers of those members that agree with this one on the replicas.
-    async fn round(&self, members: impl IntoIterator<Item = NodeId>, step: Step) -> Answers {
-        let mut asked = JoinSet::new();
+    /// Sends a step to these members, and waits for their responses. Leaves out a member with another epoch, because it
+    /// may not agree on who the replicas are.
+    async fn round(&self, members: impl IntoIterator<Item = NodeId>, step: SnapshotStep) -> Participants {
+        let mut requests = JoinSet::new();
         for node in members {
-            asked.spawn(rondo_host::task(self.backups.clone().step_of(node, self.id, step)));
+            requests.spawn(rondo_host::task(self.backups.clone().send_snapshot_step(node, self.id, step)));
         }
-        let answers = asked.join_all().await.into_iter().flatten();
-        answers.filter(|(_, standing)| standing.epoch == self.view.topology().epoch().0).collect()
+
+        let responses = requests.join_all().await.into_iter().flatten();
+        responses.filter(|(_, standing)| standing.epoch == self.view.topology().epoch().0).collect()
     }
 
-    /// Does not wait for the answers.
-    fn tell_all_but(&self, left_out: &Answers, step: Step) {
+    /// Sends a step to everyone except the members in `left_out`, without waiting for the responses.
+    fn tell_all_but(&self, left_out: &Participants, step: SnapshotStep) {
         for node in self.everyone().into_iter().filter(|node| !left_out.contains_key(node)) {
-            let telling = self.backups.clone().step_of(node, self.id, step);
+            let telling = self.backups.clone().send_snapshot_step(node, self.id, step);
             rondo_host::spawn(async move { _ = telling.await });
         }
+    }
+}
+
+/// Whether a member was quiet in round 1, and still had the same mark in round 3.
+fn is_witness(node: NodeId, before: &Participants, after: &Participants) -> bool {
+    match (before.get(&node), after.get(&node)) {
+        (Some(before), Some(after)) => before.is_quiet && after.mark == before.mark,
+        _ => false,
     }
 }

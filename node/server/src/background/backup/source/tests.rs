@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rondo_coordinator::Bucket;
-use rondo_ring::{Epoch, Layout, Member, PartitionCount, Token};
-use rondo_storage::engine::{Batch, Engine, Keyspace, MemoryEngine, Write};
+use rondo_ring::{Epoch, Layout, Liveness, Member, PartitionCount, ReplicationFactor, Token};
+use rondo_storage::engine::{Batch, Durability, Engine, Keyspace, MemoryEngine, Write};
 use rondo_storage::store::{BlindPut, Change, IoMode};
 use rondo_storage::versions::{ActorId, Conflict, Metadata};
 
@@ -128,7 +128,7 @@ fn a_damaged_row_is_not_left_out() {
 fn a_cursor_of_another_partition_leads_nowhere() {
     let store = store();
     (0..100).for_each(|number| drop(write(&store, &key(number), "v")));
-    let request = PageRequest { after: behind(Token(u64::MAX)), ..PageRequest::default() };
+    let request = PageRequest { after: cursor_after(Token(u64::MAX)), ..PageRequest::default() };
     let page = read(&store, &Buckets::new(Bucket::default()), &view(), PartitionId(0), &request).unwrap();
     assert_eq!((page.rows, page.next), (vec![], None));
 }
