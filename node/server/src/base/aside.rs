@@ -1,5 +1,7 @@
-//! Runs work on much JSON on other threads, so that a worker goes on serving its other clients
-//! (docs/decisions/0011-no-worker-waits-for-the-disk.md).
+//! Moves the processing of large JSON off the worker threads (docs/decisions/0011-no-worker-waits-for-the-disk.md).
+//!
+//! A worker thread serves many clients, which would all wait while it processed one large value. So callers wrap such
+//! work in [`aside`].
 
 use rondo_host::spawn_blocking;
 use rondo_simulation as simulation;
@@ -8,28 +10,38 @@ use tokio::sync::Semaphore;
 
 use crate::base::panics;
 
-/// The number of such threads at work. Many more would take the cores from the workers.
+/// Maximum number of threads that process large JSON at the same time. Many more would take the cores from the workers.
 const THREADS_MAX: usize = 4;
 
-/// The cores belong to the whole process, so this does too.
+/// One permit for each of those threads. The limit is global, because the whole process shares the cores.
 static THREADS: Semaphore = Semaphore::const_new(THREADS_MAX);
 
-/// Does work on so many bytes of JSON: at once if they are few, and otherwise on another thread. A panic of the work has the
-/// same effect in both cases.
+/// Runs work on `json_bytes` bytes of JSON: inline if that is little, and otherwise on another thread. A panic in the
+/// work has the same effect in both cases.
 pub async fn aside<T: Send + 'static>(json_bytes: usize, work: impl FnOnce() -> T + Send + 'static) -> T {
     // A simulation has one thread, and must not wait for the nodes of another one.
     if json_bytes <= LARGE_JSON_BYTES || simulation::is_running() {
         return work();
     }
+
     // Boxed, so that the futures of all other requests stay small.
     Box::pin(on_another_thread(work)).await
 }
 
 async fn on_another_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    let (work, thread) = (panics::for_another_thread(work), THREADS.acquire().await);
-    // The permit is held until the work has ended, even if the client has disconnected.
-    match spawn_blocking(move || (work(), thread).0).await {
-        Ok(ended) => ended.unwrap_or_else(|panic| panic.resume()),
+    let work = panics::for_another_thread(work);
+    let permit = THREADS.acquire().await;
+
+    // The other thread holds the permit until the work has ended, even if the client disconnects before.
+    let running = spawn_blocking(move || {
+        let result = work();
+        drop(permit);
+        result
+    });
+
+    match running.await {
+        Ok(Ok(value)) => value,
+        Ok(Err(panic)) => panic.resume(),
         // The runtime is shutting down, and this task with it.
         Err(_) => std::future::pending().await,
     }

@@ -1,14 +1,18 @@
 //! The memory budget that listings, batches, transactions and requests on large siblings share.
 //!
-//! A request reserves what it expects to load, and corrects its [`Reservation`] when it knows the real size.
+//! Before a request loads data, it takes a [`Reservation`] for the size that it expects, and waits if there is no room.
+//! It corrects the reservation when it knows the real size. The rules are:
 //!
-//! - A reservation fits if it leaves as much free as it takes, so large ones leave room for smaller ones. One access token may hold
-//!   three times what is still free.
-//! - A small reservation never has to wait. The limit on requests bounds their sum.
-//! - One reservation at a time has the *overdraft*: it may grow to any size, and does not count against the others. The oldest
-//!   waiter gets it next. So requests that wait while they hold memory cannot deadlock, and one that exceeds the budget still runs.
+//! - A reservation *fits* if it leaves at least as much free as it takes. So large ones leave room for smaller ones.
+//! - The reservations of one access token may add up to three times what is still free. So one client leaves room for
+//!   others.
+//! - A small reservation never has to wait. The limit on requests in flight bounds their sum.
+//! - One reservation at a time has the *overdraft*: it may grow to any size, and does not count against the others. The
+//!   oldest waiter gets the overdraft next. So requests that wait while they hold memory cannot deadlock, and a request
+//!   that is larger than the whole budget still runs.
 //!
-//! A request must not wait for one reservation while it keeps another that has waited, because that one may have the overdraft.
+//! A request must not wait for one reservation while it keeps another that has had to wait. The kept one may have the
+//! overdraft, and the request would then be waiting for itself.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,35 +33,49 @@ const UNKNOWN_VALUE_BYTES_MAX: usize = 512 << 10;
 /// The budget of a node. All sizes are in bytes.
 #[derive(Debug)]
 pub struct Budget {
-    state: Mutex<State>,
+    state: Mutex<Ledger>,
+    /// See [`Budget::window`].
     window: usize,
 }
 
-/// A part of the budget, until this is dropped.
+/// A part of the budget. Dropping it frees that part.
 #[derive(Debug)]
 pub struct Reservation {
     budget: Arc<Budget>,
-    id: Id,
+    id: ReservationId,
 }
 
-/// Sorts by age.
+/// Identifies a reservation. Older ones sort first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Id {
+struct ReservationId {
     serial: u64,
     token: Option<u64>,
 }
 
+/// Who has reserved how much, and who is waiting.
 #[derive(Debug, Default)]
-struct State {
+struct Ledger {
     limit: usize,
+    /// The serial number of the latest reservation.
     serial: u64,
-    /// The reservations that count against the limit, their sum, and the sum for each access token.
-    counted: BTreeMap<Id, usize>,
+    /// The size of each reservation that counts against the limit. That is every one except the overdraft.
+    counted: BTreeMap<ReservationId, usize>,
+    /// The sum of `counted`.
     used: usize,
+    /// The same sum for each access token.
     used_by_token: BTreeMap<u64, usize>,
-    overdraft: Option<(Id, usize)>,
-    /// The size that each waiter wants. The limit on requests bounds their number.
-    waiting: BTreeMap<Id, (usize, oneshot::Sender<()>)>,
+    /// The reservation that has the overdraft, and its size.
+    overdraft: Option<(ReservationId, usize)>,
+    /// The reservations that wait to grow, oldest first. The limit on requests in flight bounds their number.
+    waiting: BTreeMap<ReservationId, Waiter>,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    /// The size that the reservation wants.
+    bytes: usize,
+    /// Dropping this wakes the request.
+    _wake: oneshot::Sender<()>,
 }
 
 impl Budget {
@@ -68,7 +86,7 @@ impl Budget {
 
     /// A budget of this size.
     pub fn new(limit: usize) -> Arc<Self> {
-        let state = Mutex::new(State { limit, ..State::default() });
+        let state = Mutex::new(Ledger { limit, ..Ledger::default() });
         Arc::new(Self { state, window: WINDOW_BYTES_MAX.min(limit / 8) })
     }
 
@@ -76,7 +94,7 @@ impl Budget {
     pub fn reservation(self: &Arc<Self>, token: Option<u64>) -> Reservation {
         let mut state = self.state.lock();
         state.serial += 1;
-        Reservation { budget: self.clone(), id: Id { serial: state.serial, token } }
+        Reservation { budget: self.clone(), id: ReservationId { serial: state.serial, token } }
     }
 
     /// The size of the values that one request should work on at a time.
@@ -84,13 +102,14 @@ impl Budget {
         self.window
     }
 
-    /// The least to reserve for reading a value of unknown size, however small other values were. This limits the number of
-    /// such reads in the node.
+    /// The least to reserve for reading a value of unknown size, however small other values were. This limits the
+    /// number of such reads in the node.
     pub fn unknown_value_bytes(&self) -> usize {
         UNKNOWN_VALUE_BYTES_MAX.min(self.window / 8)
     }
 
-    /// Whether optional reads of unknown size may begin. They leave half of the budget for values that turn out to be larger.
+    /// Whether optional reads of unknown size may begin. They leave half of the budget for values that turn out to be
+    /// larger.
     pub fn has_room_for_unknown(&self) -> bool {
         let state = self.state.lock();
         state.used <= state.limit / 2
@@ -114,7 +133,7 @@ impl Reservation {
         self.budget.state.lock().set(self.id, bytes);
     }
 
-    /// Sets the size if it fits now. For optional work, so small sizes are no exception.
+    /// Sets the size if it fits now. This is for optional work, so even a small size must fit.
     #[must_use]
     pub fn try_resize(&self, bytes: usize) -> bool {
         let mut state = self.budget.state.lock();
@@ -129,30 +148,37 @@ impl Reservation {
     #[must_use]
     pub fn resize_at_once(&self, bytes: usize) -> bool {
         let mut state = self.budget.state.lock();
-        state.request(self.id, bytes).is_none() || state.waiting.remove(&self.id).is_none()
+        if state.request(self.id, bytes).is_none() {
+            return true;
+        }
+
+        // The reservation was queued, but may have got the overdraft at once.
+        state.stop_waiting(self.id)
     }
 
     /// Keeps the reservation for as long as these bytes are in use.
     pub fn attach(self, bytes: Bytes) -> Bytes {
-        Bytes::from_owner(Counted { bytes, _memory: self })
+        Bytes::from_owner(ReservedBytes { bytes, _memory: self })
     }
 
     /// Sets the size once there is room. Returns false if that takes longer than `patience`.
     #[must_use]
     pub async fn resize(&self, bytes: usize, patience: Duration) -> bool {
         let Some(granted) = self.budget.state.lock().request(self.id, bytes) else { return true };
-        // The queue decides, because a grant can coincide with the timeout.
+
+        // A grant can coincide with the timeout. So the queue decides the result, not the timer.
         drop(timeout(patience, granted).await);
-        self.budget.state.lock().waiting.remove(&self.id).is_none()
+        self.budget.state.lock().stop_waiting(self.id)
     }
 }
 
-struct Counted {
+/// Bytes that keep their reservation alive.
+struct ReservedBytes {
     bytes: Bytes,
     _memory: Reservation,
 }
 
-impl AsRef<[u8]> for Counted {
+impl AsRef<[u8]> for ReservedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -166,62 +192,95 @@ impl Drop for Reservation {
     }
 }
 
-impl State {
-    fn counted(&self, id: Id) -> usize {
+impl Ledger {
+    fn counted(&self, id: ReservationId) -> usize {
         self.counted.get(&id).copied().unwrap_or(0)
     }
 
-    fn has_overdraft(&self, id: Id) -> bool {
+    fn has_overdraft(&self, id: ReservationId) -> bool {
         self.overdraft.is_some_and(|(holder, _)| holder == id)
     }
 
-    fn fits(&self, id: Id, bytes: usize) -> bool {
-        let own = self.counted(id);
-        let free = self.limit.saturating_sub(self.used - own + bytes);
-        let of_token = id.token.and_then(|token| self.used_by_token.get(&token)).map_or(0, |used| used - own);
-        bytes <= own || bytes <= free && of_token + bytes <= SHARE_FACTOR * free
+    /// Whether a reservation can have this size without the overdraft.
+    fn fits(&self, id: ReservationId, bytes: usize) -> bool {
+        // A reservation may always shrink.
+        let current = self.counted(id);
+        if bytes <= current {
+            return true;
+        }
+
+        // It must leave at least as much free as it takes.
+        let free_afterwards = self.limit.saturating_sub(self.used - current + bytes);
+        if bytes > free_afterwards {
+            return false;
+        }
+
+        // Its access token must stay within its share.
+        let used_by_token = id.token.and_then(|token| self.used_by_token.get(&token));
+        let others_of_token = used_by_token.map_or(0, |used| used - current);
+        others_of_token + bytes <= SHARE_FACTOR * free_afterwards
     }
 
-    /// Grants the size at once, or returns the signal that it is granted.
-    fn request(&mut self, id: Id, bytes: usize) -> Option<oneshot::Receiver<()>> {
+    /// Grants the size at once and returns `None`, or queues the reservation and returns a signal for the grant.
+    fn request(&mut self, id: ReservationId, bytes: usize) -> Option<oneshot::Receiver<()>> {
         if bytes <= Budget::SMALL_BYTES || self.has_overdraft(id) || self.fits(id, bytes) {
             self.set(id, bytes);
             return None;
         }
-        let (grant, granted) = oneshot::channel();
-        self.waiting.insert(id, (bytes, grant));
+
+        let (wake, granted) = oneshot::channel();
+        self.waiting.insert(id, Waiter { bytes, _wake: wake });
         self.serve_waiters();
         Some(granted)
     }
 
-    fn set(&mut self, id: Id, bytes: usize) {
+    /// Takes a reservation out of the queue. Returns whether it had already left it, because its size was granted.
+    fn stop_waiting(&mut self, id: ReservationId) -> bool {
+        self.waiting.remove(&id).is_none()
+    }
+
+    /// Sets the size of a reservation, whether it fits or not.
+    fn set(&mut self, id: ReservationId, bytes: usize) {
         let had_overdraft = self.has_overdraft(id);
         if had_overdraft {
-            let needs_it = bytes > Budget::SMALL_BYTES && !self.fits(id, bytes);
-            self.overdraft = needs_it.then_some((id, bytes));
-            if needs_it {
+            let still_needs_overdraft = bytes > Budget::SMALL_BYTES && !self.fits(id, bytes);
+            if still_needs_overdraft {
+                self.overdraft = Some((id, bytes));
                 return;
             }
+            self.overdraft = None;
         }
-        let before = self.count(id, bytes);
-        if had_overdraft || bytes < before {
+
+        let previous = self.count(id, bytes);
+
+        // If the overdraft or some memory has become free, a waiter may be able to continue.
+        if had_overdraft || bytes < previous {
             self.serve_waiters();
         }
     }
 
-    /// Returns the previous size.
-    fn count(&mut self, id: Id, bytes: usize) -> usize {
-        let before = if bytes == 0 { self.counted.remove(&id) } else { self.counted.insert(id, bytes) }.unwrap_or(0);
-        self.used = self.used - before + bytes;
+    /// Sets how much of a reservation counts against the limit. Returns the previous size.
+    fn count(&mut self, id: ReservationId, bytes: usize) -> usize {
+        let previous = if bytes == 0 { self.counted.remove(&id) } else { self.counted.insert(id, bytes) };
+        let previous = previous.unwrap_or(0);
+        self.used = self.used - previous + bytes;
+
         if let Some(token) = id.token {
-            let used = self.used_by_token.remove(&token).unwrap_or(0) - before + bytes;
-            self.used_by_token.extend((used > 0).then_some((token, used)));
+            let used = self.used_by_token.remove(&token).unwrap_or(0) - previous + bytes;
+            if used > 0 {
+                self.used_by_token.insert(token, used);
+            }
         }
-        before
+
+        previous
     }
 
+    /// Grants the size of each waiter that fits, oldest first. The first one that does not fit gets the overdraft, if
+    /// that is free.
     fn serve_waiters(&mut self) {
-        for (id, bytes) in Vec::from_iter(self.waiting.iter().map(|(id, (bytes, _))| (*id, *bytes))) {
+        let waiters = Vec::from_iter(self.waiting.iter().map(|(id, waiter)| (*id, waiter.bytes)));
+
+        for (id, bytes) in waiters {
             if self.fits(id, bytes) {
                 self.count(id, bytes);
             } else if self.overdraft.is_none() {
@@ -230,7 +289,8 @@ impl State {
             } else {
                 continue;
             }
-            // Dropping the sender wakes the waiter.
+
+            // Removing the waiter wakes its request.
             self.waiting.remove(&id);
         }
     }

@@ -1,5 +1,10 @@
-//! Whether this node is drained: it still serves, but sends its clients elsewhere, and may be stopped at any time
-//! (docs/decisions/0101-stopping-safely.md).
+//! Whether this node is drained (docs/decisions/0101-stopping-safely.md).
+//!
+//! A drained node still serves requests, but sends its clients elsewhere so that it can be stopped. It also begins a
+//! *handover*: it copies to other nodes the data that only it may have. This file holds the state that requests, the
+//! handover task and the admin API share.
+//!
+//! An ordinary drain lasts until it is undone. A *provisional* drain ends after a few seconds unless it is renewed.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -18,13 +23,13 @@ const PROVISIONAL_FOR: Duration = Duration::from_secs(10);
 pub(crate) enum Handover {
     /// The node is looking for such data.
     Starting,
-    /// It holds hints for this node, and is no replica of their keys.
+    /// It holds hints for the node `target`, and is not a replica of their keys.
     Hints { target: u128 },
-    /// It holds late writes.
+    /// It holds late writes, which are writes from before a bucket's mode changed.
     LateWrites,
     /// No other replica has confirmed yet that it has everything in this many partitions.
     Partitions { left: u32 },
-    /// The same after an attempt in which no other replica took them.
+    /// Like `Partitions`, after an attempt in which no other replica took them.
     Refused { left: u32 },
     /// Every acknowledged write is also stored elsewhere, unless its key has no other replica.
     Done,
@@ -32,7 +37,8 @@ pub(crate) enum Handover {
     Unsupported,
 }
 
-/// Tells one drain from the next. Between them, the node may have acknowledged writes that only it has.
+/// Tells one drain from the next. Between two drains, the node may have acknowledged writes that only it has, so the
+/// handover of the first does not count for the second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DrainNumber(u64);
 
@@ -48,8 +54,9 @@ struct Drain {
 #[derive(Debug, Default)]
 pub(crate) struct DrainState {
     drain: watch::Sender<Option<Drain>>,
-    /// Follows `drain`. Requests read it without a lock.
+    /// Whether `drain` is set. Requests read this without a lock.
     is_drained: AtomicBool,
+    /// The number of drains so far.
     begun: AtomicU64,
 }
 
@@ -60,10 +67,14 @@ impl DrainState {
 
     /// Drains this node until that is undone.
     pub(crate) fn drain(&self) {
-        self.change(|drain| drain.get_or_insert_with(|| self.begin(None)).ends_at = None);
+        self.change(|drain| {
+            let drain = drain.get_or_insert_with(|| self.begin(None));
+            // A provisional drain becomes an ordinary one, and keeps its handover.
+            drain.ends_at = None;
+        });
     }
 
-    /// Drains this node for a few more seconds, unless it is drained for good. Returns the state of the handover.
+    /// Begins or renews a provisional drain. An ordinary drain stays as it is. Returns the state of the handover.
     pub(crate) fn drain_provisionally(&self, now: Now) -> Handover {
         let mut handover = Handover::Starting;
 
@@ -86,14 +97,19 @@ impl DrainState {
     /// Ends a provisional drain that would end by this time.
     pub(crate) fn end_provisional(&self, by: Now) {
         self.change(|drain| {
-            drain.take_if(|drain| drain.ends_at.is_some_and(|ends_at| ends_at <= by));
+            let ends_at = drain.and_then(|drain| drain.ends_at);
+            if ends_at.is_some_and(|ends_at| ends_at <= by) {
+                *drain = None;
+            }
         });
     }
 
     /// Records the progress of a drain, unless it has ended.
     pub(crate) fn report(&self, number: DrainNumber, handover: Handover) {
         self.change(|drain| {
-            if let Some(drain) = drain.as_mut().filter(|drain| drain.number == number) {
+            if let Some(drain) = drain
+                && drain.number == number
+            {
                 drain.handover = handover;
             }
         });
@@ -111,7 +127,7 @@ impl DrainState {
         }
     }
 
-    /// Waits until this drain is over. Ends it when its time is up.
+    /// Waits until this drain is over. If it is provisional, this also ends it when its time is up.
     pub(crate) async fn until_ended(&self, number: DrainNumber, clock: Clock) {
         let mut changes = self.drain.subscribe();
 
@@ -131,8 +147,8 @@ impl DrainState {
         Drain { number, ends_at, handover: Handover::Starting }
     }
 
-    /// The flag is set before the handover can see the drain. So every write is acknowledged either before the handover
-    /// begins, or with a second copy (C30).
+    /// Changes the drain and `is_drained` together. The flag is set before the handover task can see the drain. So
+    /// every write is acknowledged either before the handover begins, or with a second copy (C30).
     fn change(&self, change: impl FnOnce(&mut Option<Drain>)) {
         self.drain.send_modify(|drain| {
             change(drain);

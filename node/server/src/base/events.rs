@@ -1,16 +1,15 @@
-//! The event history of this node: who joined, left, went down or came back, which ranges were deleted, when, and who requested it.
+//! This node's event history, which `rondo events` shows. It records which members joined, left, went down or came
+//! back, which key ranges were deleted, when that happened, and who requested it.
 //!
-//! The last events are in memory, so that neither writing nor reading them waits for the disk. A thread appends them to
-//! a file of JSON lines in the data directory.
+//! The latest events are kept in memory, so that neither adding nor reading them waits for the disk. A thread appends
+//! them to a file of JSON lines in the data directory. Each event has a number, which orders the history.
+//!
+//! `events/changes.rs` derives events from a change of the topology.
 
+mod changes;
 #[cfg(test)]
 mod tests;
 
-use parking_lot::Mutex;
-use rondo_ring::topology::{Role, TopologyMember};
-use rondo_ring::{Replication, Topology};
-use rondo_storage::store::{WallClock, replace_with_room};
-use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,9 +19,14 @@ use std::ops::{Bound, Range};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use rondo_storage::store::{WallClock, replace_with_room};
+use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use crate::time::SystemClock;
+pub(crate) use changes::{changes_between, resizes_between};
 
 /// The number of events that are kept.
 pub(crate) const EVENTS_MAX: usize = 10_000;
@@ -30,9 +34,9 @@ pub(crate) const EVENTS_MAX: usize = 10_000;
 const DELETES_MAX: usize = 1_000;
 /// A file with this many lines is replaced by one with the events that are kept.
 const LINES_MAX: usize = 2 * EVENTS_MAX;
-/// The rest of a longer text is left out.
+/// Maximum length of each text in an event. A longer one is truncated.
 const TEXT_CHARS_MAX: usize = 1_000;
-/// Follows the bucket in the event about late writes.
+/// In the event about late writes, this text follows the name of the bucket.
 pub(crate) const LATE_WRITES: &str = " from before its mode changed";
 const FILE: &str = "events.jsonl";
 
@@ -42,7 +46,7 @@ const FILE: &str = "events.jsonl";
 pub enum EventKind {
     /// A node became a member.
     Joined,
-    /// A node is no member any more.
+    /// A node is no longer a member.
     Left,
     /// A member was declared lost, with its data.
     Removed,
@@ -50,7 +54,7 @@ pub enum EventKind {
     Leaving,
     /// A member that was leaving stays.
     Staying,
-    /// A member has another weight, or is in another zone. Or the regions have other places.
+    /// A member has a new weight or zone, or the regions have new replica slots.
     Moved,
     /// A member does not answer.
     Down,
@@ -104,20 +108,26 @@ pub struct Event {
 }
 
 impl Event {
-    /// Where `detail` has the name of a bucket. Histories of all releases have only the sentence.
+    /// The byte range of a bucket's name in `detail`. The name has to be found in the sentence, because no release
+    /// stores it separately.
     pub fn bucket_in_detail(&self) -> Option<Range<usize>> {
-        let (before, rest) = match self.kind {
-            EventKind::Resizing | EventKind::Resized | EventKind::Deleted => ("bucket ", &self.detail[..]),
-            EventKind::Refused => (" keys of ", self.detail.split_once(LATE_WRITES)?.0),
+        let (text, before_name) = match self.kind {
+            EventKind::Resizing | EventKind::Resized | EventKind::Deleted => (&self.detail[..], "bucket "),
+            EventKind::Refused => (self.detail.split_once(LATE_WRITES)?.0, " keys of "),
             _ => return None,
         };
-        let start = rest.find(before)? + before.len();
-        Some(start..rest.find(',').unwrap_or(rest.len()).max(start))
+
+        let start = text.find(before_name)? + before_name.len();
+        let end = text.find(',').unwrap_or(text.len());
+        Some(start..end.max(start))
     }
 
-    /// Where the range of a delete begins in `detail`. It can have the names of keys.
+    /// Where the key range of a delete begins in `detail`. The range can contain the names of keys.
     pub fn range_in_detail(&self) -> Option<usize> {
-        self.detail.find(": ").filter(|_| self.kind == EventKind::Deleted)
+        if self.kind != EventKind::Deleted {
+            return None;
+        }
+        self.detail.find(": ")
     }
 }
 
@@ -129,29 +139,27 @@ type History = BTreeMap<u64, Arc<Event>>;
 pub struct EventLog {
     node: String,
     history: Arc<Mutex<History>>,
-    /// Whether events were added that are older than those in the file.
+    /// Whether events were added that are older than those in the file. They cannot be appended, so the file must be
+    /// replaced.
     has_older: Arc<AtomicBool>,
     /// Wakes the thread that writes the file.
     wake: mpsc::Sender<()>,
 }
 
 impl EventLog {
-    /// Reads the history in a data directory, and starts the thread that continues it. What cannot be read is left out.
-    /// The thread ends after the log is dropped and the last events are written.
+    /// Reads the history in a data directory, and starts the thread that appends to it. Lines that cannot be read are
+    /// left out. The thread ends after the log is dropped and the last events are written.
     pub(crate) fn open(directory: &Path, node_name: &str) -> Self {
-        let history = Arc::new(Mutex::new(read(&directory.join(FILE))));
-        let mut writer = Writer { directory: directory.into(), history: history.clone(), open: None };
-        let ((wake, mut woken), has_older) = (mpsc::channel(1), Arc::new(AtomicBool::new(false)));
-        let is_outdated = has_older.clone();
-        let write = async move {
-            while woken.recv().await.is_some() {
-                writer.open.take_if(|_| is_outdated.swap(false, Ordering::AcqRel));
-                writer.write();
-            }
-        };
-        if let Err(error) = rondo_host::Thread::new().and_then(|thread| thread.run("events", write)) {
+        let history = Arc::new(Mutex::new(read_history(&directory.join(FILE))));
+        let has_older = Arc::new(AtomicBool::new(false));
+        let (wake, woken) = mpsc::channel(1);
+
+        let writer = Writer { directory: directory.into(), history: history.clone(), open: None };
+        let writing = writer.run(woken, has_older.clone());
+        if let Err(error) = rondo_host::Thread::new().and_then(|thread| thread.run("events", writing)) {
             tracing::error!(%error, "the event history will be lost when this process exits");
         }
+
         Self { node: node_name.into(), history, has_older, wake }
     }
 
@@ -167,25 +175,37 @@ impl EventLog {
 
     /// Adds an event. Never waits for the disk.
     pub(crate) fn note(&self, kind: EventKind, subject: &str, detail: &str, by: &str) {
-        self.add(&self.node, kind, [subject, detail, by]);
+        self.add(&self.node, kind, subject, detail, by);
     }
 
     /// Adds an event about deletes that a member has carried out.
     pub(crate) fn note_deletes(&self, node: &str, detail: &str, by: &str) {
-        self.add(node, EventKind::Deleted, ["", detail, by]);
+        self.add(node, EventKind::Deleted, "", detail, by);
     }
 
-    fn add(&self, node: &str, kind: EventKind, texts: [&str; 3]) {
-        let [subject, detail, by] = texts.map(|text| text.chars().take(TEXT_CHARS_MAX).collect());
+    fn add(&self, node: &str, kind: EventKind, subject: &str, detail: &str, by: &str) {
+        let subject = truncated(subject);
+        let detail = truncated(detail);
+        let by = truncated(by);
         let at_us = SystemClock.now_us();
+
+        // Numbers follow the wall clock, so they keep increasing even if the last lines, or the whole file, were lost.
         let mut history = self.history.lock();
-        // Near the clock, like the counter of a dot. So numbers increase even if the last lines, or the file, were lost.
-        let number = history.last_key_value().map_or(at_us, |(last, _)| at_us.max(last.saturating_add(1)));
+        let number = match history.last_key_value() {
+            Some((last, _)) => at_us.max(last.saturating_add(1)),
+            None => at_us,
+        };
+
         let event = Event { number, at_us, node: node.into(), kind, subject, detail, by };
         history.insert(number, Arc::new(event));
         keep_last(&mut history);
         drop(history);
-        // If the channel is full, the thread has yet to begin, and will find this event too.
+
+        self.wake_writer();
+    }
+
+    fn wake_writer(&self) {
+        // If the channel is full, the writer has yet to begin its next write, which will include the new events.
         let _ = self.wake.try_send(());
     }
 
@@ -208,24 +228,34 @@ impl EventLog {
         self.history.lock().first_key_value().map(|(number, _)| *number)
     }
 
-    /// Adds events of another member, newest first.
+    /// Adds the events that a new member inherits from another one, newest first.
     pub(crate) fn add_older(&self, mut older: Vec<Event>) {
         let mut history = self.history.lock();
-        // Both nodes have noted that this one has joined. The other one knows who asked for it.
-        let has_joined = |event: &Event| event.kind == EventKind::Joined && event.subject == self.node;
-        let own = history.values().find(|event| has_joined(event) && event.node == self.node).map(|event| event.number);
-        if let (Some(own), true) = (own, older.iter().any(has_joined)) {
-            history.remove(&own);
+
+        // Both nodes may have recorded that this node has joined. Keep the other node's event, which says who asked.
+        let is_own_join = |event: &Event| event.kind == EventKind::Joined && event.subject == self.node;
+        let recorded_here = history.values().find(|event| is_own_join(event) && event.node == self.node);
+        if let Some(number) = recorded_here.map(|event| event.number)
+            && older.iter().any(is_own_join)
+        {
+            history.remove(&number);
         }
+
         older.retain(|event| !history.contains_key(&event.number));
         self.has_older.fetch_or(!older.is_empty(), Ordering::AcqRel);
         history.extend(older.into_iter().map(|event| (event.number, Arc::new(event))));
         keep_last(&mut history);
         drop(history);
-        let _ = self.wake.try_send(());
+
+        self.wake_writer();
     }
 }
 
+fn truncated(text: &str) -> String {
+    text.chars().take(TEXT_CHARS_MAX).collect()
+}
+
+/// Removes old events until the history is within its limits.
 fn keep_last(history: &mut History) {
     if history.len() > DELETES_MAX {
         thin_out_deletes(history);
@@ -235,36 +265,46 @@ fn keep_last(history: &mut History) {
     }
 }
 
-/// Removes the oldest deletes of the senders that have the most, so that a busy one pushes out only its own.
+/// Reduces the delete events to [`DELETES_MAX`]. Each step removes the oldest event of the requester that has the most,
+/// so that a busy client pushes out only its own.
 fn thin_out_deletes(history: &mut History) {
-    let mut by_sender: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
+    let mut by_requester: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for event in history.values().rev().filter(|event| event.kind == EventKind::Deleted) {
-        by_sender.entry(&event.by).or_default().push(event.number);
+        by_requester.entry(&event.by).or_default().push(event.number);
     }
-    let mut newest_first = Vec::from_iter(by_sender.into_values());
-    for _ in DELETES_MAX..newest_first.iter().map(Vec::len).sum() {
-        let busiest = newest_first.iter_mut().max_by_key(|numbers| (numbers.len(), Reverse(numbers.last().copied())));
-        if let Some(oldest) = busiest.and_then(Vec::pop) {
+
+    // There is one list of event numbers for each requester, with the oldest event at its end.
+    let mut lists = Vec::from_iter(by_requester.into_values());
+    let total: usize = lists.iter().map(Vec::len).sum();
+    let excess = total.saturating_sub(DELETES_MAX);
+
+    for _ in 0..excess {
+        // Among lists of the same length, the one with the oldest event is chosen.
+        let longest = lists.iter_mut().max_by_key(|numbers| (numbers.len(), Reverse(numbers.last().copied())));
+        if let Some(oldest) = longest.and_then(Vec::pop) {
             history.remove(&oldest);
         }
     }
 }
 
-/// Reads a file, without damaged lines.
-fn read(path: &Path) -> History {
+/// Reads the history from a file, and skips damaged lines.
+fn read_history(path: &Path) -> History {
     let text = fs::read(path).unwrap_or_else(|error| {
         if error.kind() != ErrorKind::NotFound {
             tracing::error!(path = %path.display(), %error, "the event history cannot be read; starting a new one");
         }
         Vec::new()
     });
+
     let lines = || text.split(|&byte| byte == b'\n').filter(|line| !line.is_empty());
     let events = lines().filter_map(|line| serde_json::from_slice::<Event>(line).ok());
     let mut history: History = events.map(|event| (event.number, Arc::new(event))).collect();
+
     let damaged = lines().count() - history.len();
     if damaged > 0 {
         tracing::warn!(path = %path.display(), damaged, "skipped damaged lines in the event history");
     }
+
     keep_last(&mut history);
     history
 }
@@ -286,8 +326,20 @@ struct OpenFile {
 }
 
 impl Writer {
+    /// Writes the new events each time it is woken, until the log is dropped.
+    async fn run(mut self, mut woken: mpsc::Receiver<()>, has_older: Arc<AtomicBool>) {
+        while woken.recv().await.is_some() {
+            // Older events cannot be appended. Without an open file, the next write replaces the whole file.
+            if self.open.is_some() && has_older.swap(false, Ordering::AcqRel) {
+                self.open = None;
+            }
+            self.write();
+        }
+    }
+
     /// Writes the events that are not on disk yet. After an error, the next call tries again.
     fn write(&mut self) {
+        // A file that has grown too long is replaced.
         let open = self.open.take().filter(|open| open.lines < LINES_MAX);
         match self.write_after(open) {
             Ok(open) => self.open = Some(open),
@@ -295,15 +347,18 @@ impl Writer {
         }
     }
 
+    /// Appends the events that the open file lacks. Without an open file, replaces the file with the whole history.
     fn write_after(&self, open: Option<OpenFile>) -> io::Result<OpenFile> {
         let written = open.as_ref().map_or(Bound::Unbounded, |open| Bound::Excluded(open.last));
         let range = (written, Bound::Unbounded);
         let events: Vec<_> = self.history.lock().range(range).map(|(_, event)| event.clone()).collect();
+
         let mut text = Vec::new();
         for event in &events {
             serde_json::to_writer(&mut text, &**event)?;
             text.push(b'\n');
         }
+
         let mut open = match open {
             Some(mut open) => {
                 open.file.write_all(&text)?;
@@ -312,8 +367,11 @@ impl Writer {
             }
             None => OpenFile { file: self.replace(&text)?, lines: 0, last: 0 },
         };
+
         open.lines += events.len();
-        open.last = events.last().map_or(open.last, |event| event.number);
+        if let Some(last) = events.last() {
+            open.last = last.number;
+        }
         Ok(open)
     }
 
@@ -323,78 +381,4 @@ impl Writer {
         replace_with_room(&path, text).map_err(io::Error::other)?;
         File::options().append(true).open(path)
     }
-}
-
-/// What happened to a member: kind, name and detail of an event.
-type MemberChange = (EventKind, String, String);
-
-/// Finds what has changed about the members, in the order of their names.
-///
-/// A member that is gone counts as left. If it owned nothing, or if decisions lie between the two topologies, it may
-/// also have been declared lost.
-pub(crate) fn changes_between(old: &Topology, new: &Topology) -> Vec<MemberChange> {
-    let mut changes = Vec::new();
-    for before in old.members() {
-        match new.member(before.id) {
-            Some(after) => {
-                changes.extend(role_change(before.role, after));
-                changes.extend(move_between(before, after));
-            }
-            // It was reported when it was declared lost.
-            None if before.role == Role::Lost => {}
-            None => changes.push((EventKind::Left, before.name.clone(), String::new())),
-        }
-    }
-    for joined in new.members().iter().filter(|member| old.member(member.id).is_none()) {
-        let detail = format!("zone {}, weight {}", joined.zone, joined.weight);
-        changes.push((EventKind::Joined, joined.name.clone(), detail));
-        changes.extend(role_change(Role::Normal, joined));
-    }
-    if old.places() != new.places() {
-        changes.push((EventKind::Moved, String::new(), format!("regions {}", new.places())));
-    }
-    let recovery = new.epoch().recovery();
-    if recovery > old.epoch().recovery() {
-        changes.push((EventKind::Recovered, String::new(), format!("recovery {recovery} of the cluster")));
-    }
-    // The sort is stable: a lost member comes before the node that replaces it under the same name.
-    changes.sort_by(|(_, left, _), (_, right, _)| left.cmp(right));
-    changes
-}
-
-/// Finds the resizes that have begun or ended, with a text for each.
-pub(crate) fn resizes_between(old: &Topology, new: &Topology) -> impl Iterator<Item = (EventKind, String)> {
-    // A bucket that parts from the default is named without a resize.
-    let has_parted = |name, n: Replication| {
-        !n.changes() && old.resized(name).is_none() && new.resized(Topology::DEFAULTS).is_some() && !name.is_empty()
-    };
-    let changed = new.resized_buckets().filter(move |(name, n)| old.resized(name) != Some(*n) && !has_parted(name, *n));
-    changed.map(|(name, n)| {
-        let (before, after) = (n.before.get(), n.after.get());
-        let what = if name == Topology::DEFAULTS { "the default".into() } else { format!("bucket {name}") };
-        match n.changes() {
-            true => (EventKind::Resizing, format!("{what}, from n={before} to n={after}")),
-            false => (EventKind::Resized, format!("{what}, n={after}")),
-        }
-    })
-}
-
-fn role_change(before: Role, after: &TopologyMember) -> Option<MemberChange> {
-    let kind = match after.role {
-        Role::Normal => EventKind::Staying,
-        Role::Leaving => EventKind::Leaving,
-        Role::Lost => EventKind::Removed,
-    };
-    (before != after.role).then(|| (kind, after.name.clone(), String::new()))
-}
-
-fn move_between(before: &TopologyMember, after: &TopologyMember) -> Option<MemberChange> {
-    let mut details = Vec::new();
-    if before.zone != after.zone {
-        details.push(format!("from zone {} to {}", before.zone, after.zone));
-    }
-    if before.weight != after.weight {
-        details.push(format!("from weight {} to {}", before.weight, after.weight));
-    }
-    (!details.is_empty()).then(|| (EventKind::Moved, after.name.clone(), details.join(", ")))
 }

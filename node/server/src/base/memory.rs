@@ -1,14 +1,16 @@
-//! Keeps this process below its memory limit. The system ends a process that exceeds it.
+//! Keeps this process below its memory limit, because the system kills a process that exceeds it.
 //!
-//! The limits of queues, uploads and caches are chosen for the memory that a node has ([`rondo_config::memory`]). They
-//! count values, not the copies of a value that exist for a moment. This watch counts everything.
+//! The limits of queues, uploads and caches are chosen for the memory that a node has ([`rondo_config::memory`]). But
+//! they count values, not the short-lived copies of those values. So a thread runs [`watch`], which measures the whole
+//! process. As the process nears its limit, that thread first returns freed memory to the operating system more often,
+//! and then has new requests refused ([`is_scarce`]).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use rondo_config::memory_bytes;
 
-/// The allocator belongs to the whole process, so this does too.
+/// See [`is_scarce`]. This is global, because the whole process shares the allocator.
 static IS_SCARCE: AtomicBool = AtomicBool::new(false);
 
 /// How often freed memory is returned to the operating system.
@@ -17,8 +19,10 @@ const GIVE_BACK_EVERY: Duration = Duration::from_secs(10);
 const GIVE_BACK_SOON: Duration = Duration::from_secs(1);
 /// How often the log says that requests are refused.
 const LOG_EVERY: Duration = Duration::from_secs(60);
-/// Assumed maximum growth in bytes per second. Between two checks the process grows by a sixteenth of its limit at most.
+/// How fast the process is assumed to grow at most, in bytes per second.
 const GROWTH_MAX: u64 = 1 << 30;
+/// The longest time between two checks.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// Whether new requests should be refused, because the process has used three quarters of its memory. Requests are
 /// taken again below five eighths.
@@ -26,9 +30,11 @@ pub fn is_scarce() -> bool {
     IS_SCARCE.load(Ordering::Relaxed)
 }
 
-/// Turns huge pages off for new memory. Every thread touches some of its own, of 2 MiB each, which nearly doubles a small node.
+/// Turns huge pages off for new memory. Each thread touches some pages of its own. At 2 MiB a page, that nearly doubles
+/// the memory of a small node.
 ///
-/// If the allocator's own variable is set, that decides. The allocator reads it before `main`, so no later default can reach it.
+/// If the allocator's own environment variable is set, it decides instead. Rondo cannot simply give that variable a
+/// default, because the allocator reads it before `main`.
 pub fn avoid_huge_pages() {
     if std::env::var_os("MIMALLOC_ALLOW_THP").is_none() {
         // A system that refuses this only needs more memory.
@@ -39,33 +45,54 @@ pub fn avoid_huge_pages() {
 /// Watches the memory of this process on the calling thread. `give_back` returns freed memory to the operating system.
 pub fn watch(give_back: impl Fn()) -> ! {
     let mut limit_bytes = memory_bytes();
-    let mut given_back = Instant::now();
-    let mut logged: Option<Instant> = None;
-    loop {
-        let pause = Duration::from_secs_f64(limit_bytes as f64 / 16.0 / GROWTH_MAX as f64).min(Duration::from_secs(1));
-        std::thread::sleep(pause);
-        let mut used = resident_bytes();
-        let every = if used > limit_bytes / 2 { GIVE_BACK_SOON } else { GIVE_BACK_EVERY };
+    let mut given_back_at = Instant::now();
+    let mut logged_at: Option<Instant> = None;
 
-        // This begins well below the point of refusal, so that freed memory does not get requests refused.
-        if used > limit_bytes / 8 * 5 || given_back.elapsed() > every {
+    loop {
+        std::thread::sleep(check_interval(limit_bytes));
+        let mut used = resident_bytes();
+
+        // Memory is given back at each check well before requests are refused, so that memory which is already free
+        // does not cause refusals.
+        let give_back_every = if used > limit_bytes / 2 { GIVE_BACK_SOON } else { GIVE_BACK_EVERY };
+        if used > low_water_mark(limit_bytes) || given_back_at.elapsed() > give_back_every {
             give_back();
             // The limit of a control group can change while its processes run.
             limit_bytes = memory_bytes();
-            given_back = Instant::now();
+            given_back_at = Instant::now();
             used = resident_bytes();
         }
+
         let was_scarce = is_scarce();
-        let is_scarce = used > limit_bytes / 8 * if was_scarce { 5 } else { 6 };
+        let threshold = if was_scarce { low_water_mark(limit_bytes) } else { high_water_mark(limit_bytes) };
+        let is_scarce = used > threshold;
         IS_SCARCE.store(is_scarce, Ordering::Relaxed);
-        if is_scarce && !was_scarce && logged.is_none_or(|logged| logged.elapsed() > LOG_EVERY) {
-            logged = Some(Instant::now());
+
+        let has_become_scarce = is_scarce && !was_scarce;
+        if has_become_scarce && logged_at.is_none_or(|at| at.elapsed() > LOG_EVERY) {
+            logged_at = Some(Instant::now());
             tracing::warn!(used_bytes = used, limit_bytes, "memory is nearly used up; new requests are refused");
         }
     }
 }
 
-/// Memory of this process without files. 0 if the system does not say.
+/// The time between two checks. It is so short that the process grows by at most a sixteenth of its limit.
+fn check_interval(limit_bytes: u64) -> Duration {
+    let seconds = limit_bytes as f64 / 16.0 / GROWTH_MAX as f64;
+    Duration::from_secs_f64(seconds).min(CHECK_INTERVAL_MAX)
+}
+
+/// Above this many bytes, the node begins to refuse requests.
+fn high_water_mark(limit_bytes: u64) -> u64 {
+    limit_bytes / 8 * 6
+}
+
+/// A node that refuses requests accepts them again at this many bytes.
+fn low_water_mark(limit_bytes: u64) -> u64 {
+    limit_bytes / 8 * 5
+}
+
+/// The resident memory of this process, without mapped files. 0 if the system does not report it.
 fn resident_bytes() -> u64 {
     rondo_platform::resident().map_or(0, |resident| resident.anonymous)
 }

@@ -1,8 +1,12 @@
 //! Decides whether a panic ends the process, or only the work that has panicked.
 //!
 //! A panic can leave shared state half changed, so by default it ends the process before anything unwinds. Work that only
-//! reads a request, renders a response or writes a backup runs [`contained`]. Where it calls the machines and the store, it
-//! is `vital` again. A task or a thread that it starts has the default.
+//! reads a request, renders a response or writes a backup runs [`contained`]: its panic is logged and becomes an error.
+//! When such work calls a state machine or the store, it marks that call as `vital`, and a panic there ends the process
+//! again.
+//!
+//! The panic hook reads a thread-local flag. Many tasks share a thread, so the flag is set and restored around each
+//! poll of a future. A new task or thread does not inherit the flag.
 
 use std::any::Any;
 use std::cell::Cell;
@@ -20,7 +24,8 @@ static CONTAINED_TOTAL: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
     static IS_CONTAINED: Cell<bool> = const { Cell::new(false) };
-    /// Place and message of the panic that unwinds. The hook does not log them, because the thread may hold the log's lock.
+    /// The location and message of the panic that is unwinding. The hook does not log them, because the thread may hold
+    /// the log's lock.
     static MESSAGE: Cell<String> = const { Cell::new(String::new()) };
 }
 
@@ -29,7 +34,7 @@ thread_local! {
 #[error("an internal error occurred; see this node's log for the cause")]
 pub struct Panicked;
 
-/// From now on, a panic that is not contained is reported, and `end` ends the process.
+/// Installs the panic hook. From now on, a panic that is not contained is reported, and `end` ends the process.
 pub fn end_unless_contained(end: fn() -> !) {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -53,18 +58,20 @@ pub fn contained<F: Future>(name: &str, work: F) -> impl Future<Output = Result<
 
 /// [`contained`] for work that does not wait.
 pub(crate) fn contained_call<T>(name: &str, work: impl FnOnce() -> T) -> Result<T, Panicked> {
-    let before = IS_CONTAINED.replace(true);
+    let was_contained = IS_CONTAINED.replace(true);
     let result = catch_unwind(AssertUnwindSafe(work));
-    IS_CONTAINED.set(before);
-    result.map_err(|_| {
+    IS_CONTAINED.set(was_contained);
+
+    let Ok(value) = result else {
         CONTAINED_TOTAL.fetch_add(1, Ordering::Relaxed);
         tracing::error!(
             work = name,
             cause = MESSAGE.take(),
             "an internal error ended this task; the node keeps running"
         );
-        Panicked
-    })
+        return Err(Panicked);
+    };
+    Ok(value)
 }
 
 /// Lets a panic of the work end the process, even if its caller is contained.
@@ -74,9 +81,9 @@ pub(crate) fn vital<F: Future>(work: F) -> impl Future<Output = F::Output> {
 
 /// [`vital`] for work that does not wait.
 pub(crate) fn vital_call<T>(work: impl FnOnce() -> T) -> T {
-    let before = IS_CONTAINED.replace(false);
+    let was_contained = IS_CONTAINED.replace(false);
     let result = work();
-    IS_CONTAINED.set(before);
+    IS_CONTAINED.set(was_contained);
     result
 }
 
@@ -87,24 +94,28 @@ pub(crate) struct Unwinding {
 }
 
 impl Unwinding {
+    /// Continues the panic on the current thread.
     pub(crate) fn resume(self) -> ! {
         MESSAGE.set(self.message);
         resume_unwind(self.payload)
     }
 }
 
-/// Lets work be contained on another thread if it would be here. The caller [resumes](Unwinding::resume) its panic.
+/// Wraps work that will run on another thread, so that it is contained there if the caller is contained here. The
+/// caller must [resume](Unwinding::resume) a panic that the wrapper returns.
 pub(crate) fn for_another_thread<T, W: FnOnce() -> T>(work: W) -> impl FnOnce() -> Result<T, Unwinding> + use<T, W> {
     let is_contained = IS_CONTAINED.get();
+
     move || {
-        let before = IS_CONTAINED.replace(is_contained);
+        let was_contained = IS_CONTAINED.replace(is_contained);
         let result = catch_unwind(AssertUnwindSafe(work));
-        IS_CONTAINED.set(before);
+        IS_CONTAINED.set(was_contained);
+
         result.map_err(|payload| Unwinding { payload, message: MESSAGE.take() })
     }
 }
 
-// These are no `async fn`, which would take twice the memory of its work.
+// These futures are written by hand, because an `async fn` would take twice the memory of the work that it wraps.
 pin_project! {
     struct Contained<'a, F> { name: &'a str, #[pin] work: F }
 }
@@ -116,7 +127,12 @@ impl<F: Future> Future for Contained<'_, F> {
     type Output = Result<F::Output, Panicked>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        contained_call(self.name, || self.project().work.poll(cx))?.map(Ok)
+        let polled = contained_call(self.name, || self.project().work.poll(cx));
+        match polled {
+            Ok(Poll::Ready(output)) => Poll::Ready(Ok(output)),
+            Ok(Poll::Pending) => Poll::Pending,
+            Err(panicked) => Poll::Ready(Err(panicked)),
+        }
     }
 }
 

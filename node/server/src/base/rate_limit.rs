@@ -1,42 +1,50 @@
-//! Limits on traffic over time. What is not used adds up to one second's worth.
+//! Limits on the requests and bytes per second of a bucket or an access token.
+//!
+//! Each limit behaves like a token bucket that holds one second's worth, so unused capacity allows a burst of that
+//! size. A request is first admitted ([`RateLimits::admit`]). Costs that are known only later are counted afterwards,
+//! and make the next requests wait.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use rondo_coordinator::{Now, TrafficLimits};
 
-const SECOND: u64 = 1_000_000_000;
+const SECOND_NS: u64 = 1_000_000_000;
 
-/// Lets through a number of units per second. This is the generic cell rate algorithm (GCRA): one number says until when
-/// the units that were taken so far last.
+/// Lets through a number of units per second, by the generic cell rate algorithm (GCRA). Each unit costs a fixed time.
+/// Taking units moves a single timestamp forward by their cost, and it may be at most one second ahead of the clock.
 #[derive(Debug)]
 struct RateLimit {
     per_second: u64,
-    /// In ns since the process started.
-    used_until: AtomicU64,
+    /// The time until which the units taken so far last, in ns since the process started.
+    used_until_ns: AtomicU64,
 }
 
 impl RateLimit {
     fn new(per_second: u64) -> Self {
-        Self { per_second, used_until: AtomicU64::new(0) }
+        Self { per_second, used_until_ns: AtomicU64::new(0) }
     }
 
-    /// Returns how long to wait, if more than a second's worth would be taken with these units.
+    /// Checks whether these units can be taken now. If not, returns how long to wait.
     fn check(&self, units: u64, now: Now) -> Result<(), Duration> {
-        let ahead = self.used_until.load(Ordering::Relaxed).saturating_sub(now.as_nanos() as u64) + self.cost(units);
-        if ahead <= SECOND { Ok(()) } else { Err(Duration::from_nanos(ahead - SECOND)) }
+        let backlog_ns = self.used_until_ns.load(Ordering::Relaxed).saturating_sub(now.as_nanos() as u64);
+        let ahead_ns = backlog_ns + self.cost_ns(units);
+
+        if ahead_ns <= SECOND_NS { Ok(()) } else { Err(Duration::from_nanos(ahead_ns - SECOND_NS)) }
     }
 
     /// The time that these units last, in ns.
-    fn cost(&self, units: u64) -> u64 {
-        (u128::from(units) * u128::from(SECOND) / u128::from(self.per_second)) as u64
+    fn cost_ns(&self, units: u64) -> u64 {
+        (u128::from(units) * u128::from(SECOND_NS) / u128::from(self.per_second)) as u64
     }
 
+    /// Takes these units, even if they exceed the limit.
     fn take(&self, units: u64, now: Now) {
-        let now = now.as_nanos() as u64;
-        let after = |used: u64| Some(used.max(now).saturating_add(self.cost(units)));
-        // The function never refuses.
-        let _ = self.used_until.try_update(Ordering::Relaxed, Ordering::Relaxed, after);
+        let now_ns = now.as_nanos() as u64;
+        let advance = |used_until_ns: u64| Some(used_until_ns.max(now_ns).saturating_add(self.cost_ns(units)));
+
+        // The update cannot fail, because `advance` always returns `Some`.
+        let _ = self.used_until_ns.try_update(Ordering::Relaxed, Ordering::Relaxed, advance);
     }
 }
 
@@ -60,22 +68,33 @@ impl RateLimits {
 
     /// Counts a request, or returns how long to wait.
     pub fn admit(&self, now: Now) -> Result<(), Duration> {
-        self.requests.iter().try_for_each(|limit| limit.check(1, now))?;
-        self.bytes.iter().try_for_each(|limit| limit.check(0, now))?;
-        self.requests.iter().for_each(|limit| limit.take(1, now));
+        if let Some(requests) = &self.requests {
+            requests.check(1, now)?;
+        }
+
+        // The size of this request is not known yet. It waits only if earlier requests have exceeded the limit.
+        if let Some(bytes) = &self.bytes {
+            bytes.check(0, now)?;
+        }
+
+        self.note_request(now);
         Ok(())
     }
 
-    /// Counts a further line of a transaction that was admitted. It may exceed the limit, or a transaction with more lines than
-    /// a second allows would never pass. Then the next requests wait.
+    /// Counts a request without checking the limit, so the next requests may have to wait. The further lines of an
+    /// admitted transaction are counted this way, or one with more lines than a second allows would never pass.
     pub fn note_request(&self, now: Now) {
-        self.requests.iter().for_each(|limit| limit.take(1, now));
+        if let Some(limit) = &self.requests {
+            limit.take(1, now);
+        }
     }
 
     /// Counts the bytes of a value that was written or read. They are known only after the request was admitted, so they
     /// may exceed the limit. Then the next requests wait.
     pub fn note_bytes(&self, bytes: usize, now: Now) {
-        self.bytes.iter().for_each(|limit| limit.take(bytes as u64, now));
+        if let Some(limit) = &self.bytes {
+            limit.take(bytes as u64, now);
+        }
     }
 }
 

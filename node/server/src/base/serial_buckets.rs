@@ -1,8 +1,14 @@
-//! The buckets in which this node sends every write to the replica that judges the conditions of its key.
+//! The *serial* buckets: those in which this node sends every write to the replica that evaluates its key's conditions.
 //!
-//! A condition is judged under the key's lock on one replica, but any replica may coordinate a write that has none. The two writes can
-//! then miss each other, and where the last writer wins, the conditional one can hide the other. A restore must not do that to a
-//! client, so it has all writes of its bucket coordinated by the same replica. That costs them a hop, and therefore lapses by itself.
+//! One replica evaluates the condition of a write, under the key's lock. But any replica may coordinate a write without
+//! a condition. In a bucket where the last writer wins, a restore could therefore hide a client's write:
+//!
+//! 1. A client writes a key without a condition, and n2 coordinates that write.
+//! 2. The restore writes the same key conditionally. n1 has not received the client's write, so the condition holds.
+//! 3. The restored version has the later timestamp, and wins.
+//!
+//! So a restore makes its bucket serial, and one replica then coordinates both writes. That costs a hop, so the bucket
+//! stays serial only for a short lease, which the restore renews.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +17,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rondo_coordinator::Now;
 
-/// How long a bucket stays serial after the last request for that. It outlasts the default timeout of a write.
+/// How long a bucket stays serial after the last renewal. This is longer than the default timeout of a write.
 const LEASE: Duration = Duration::from_secs(10);
 
 /// The time in which a bucket is serial.
@@ -25,29 +31,38 @@ struct Lease {
 #[derive(Debug, Default)]
 pub(crate) struct SerialBuckets {
     leases: Mutex<BTreeMap<String, Lease>>,
-    /// When the last lease ends, in ms. After that, writes do not take the lock.
+    /// When the last lease ends, in ms, or 0 if there has never been one. After that time, writes do not take the lock.
     until_ms: AtomicU64,
 }
 
 impl SerialBuckets {
     /// Begins or prolongs the lease of a bucket. Returns since when the bucket has been serial without a break.
     pub(crate) fn extend(&self, bucket: &str, now: Now) -> Now {
-        let (mut leases, until) = (self.leases.lock(), now + LEASE);
+        let mut leases = self.leases.lock();
         leases.retain(|_, lease| now < lease.until);
+
+        let until = now + LEASE;
         self.until_ms.fetch_max(until.as_millis() as u64, Ordering::Relaxed);
+
         let lease = leases.entry(bucket.into()).or_insert(Lease { since: now, until });
         lease.until = until;
         lease.since
     }
 
-    /// Whether a bucket is serial.
+    /// Whether a bucket is serial. It reads the clock only if this node has ever had a lease.
     pub(crate) fn contains(&self, bucket: &str, now: impl FnOnce() -> Now) -> bool {
         let until_ms = self.until_ms.load(Ordering::Relaxed);
         if until_ms == 0 {
             return false;
         }
+
         let now = now();
-        (now.as_millis() as u64) < until_ms && self.leases.lock().get(bucket).is_some_and(|lease| now < lease.until)
+        let have_all_ended = now.as_millis() as u64 >= until_ms;
+        if have_all_ended {
+            return false;
+        }
+
+        self.leases.lock().get(bucket).is_some_and(|lease| now < lease.until)
     }
 }
 

@@ -1,4 +1,8 @@
-//! The workers: the tasks that run in the background for as long as the process lives, each with a name and a status.
+//! The background workers of a node, and their status for the admin API and the metrics.
+//!
+//! A *worker* here is a named task that runs for as long as the process lives, not one of the threads that serve
+//! requests. It reports each unit of its work as a *job*, so an operator can see which worker is busy, for how long,
+//! and what has failed.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,22 +21,27 @@ use tokio::time::Instant;
 #[derive(Clone, Debug, Default)]
 pub struct Workers(Arc<Mutex<Vec<Worker>>>);
 
-/// What a worker uses to say how it is.
+/// The handle through which a worker reports its jobs and failures.
 #[derive(Clone, Debug)]
-pub(crate) struct Worker(Arc<Mutex<Record>>);
+pub(crate) struct Worker(Arc<Mutex<WorkerRecord>>);
 
 #[derive(Debug, Default)]
-struct Record {
+struct WorkerRecord {
     name: &'static str,
-    /// When each of the running jobs began.
+    /// When each of the running jobs began, oldest first.
     running: Vec<Instant>,
+    /// The number of jobs that have ended.
     jobs: u64,
     errors: u64,
+    /// The time and the text of the last failure.
     last_error: Option<(Instant, &'static str)>,
 }
 
 /// A job in progress. It ends when this is dropped.
-pub(crate) struct Job(Worker, Instant);
+pub(crate) struct Job {
+    worker: Worker,
+    began: Instant,
+}
 
 impl Workers {
     /// Starts a worker on the current runtime.
@@ -40,7 +49,7 @@ impl Workers {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let worker = Worker(Arc::new(Mutex::new(Record { name, ..Record::default() })));
+        let worker = Worker(Arc::new(Mutex::new(WorkerRecord { name, ..WorkerRecord::default() })));
         self.0.lock().push(worker.clone());
         rondo_host::spawn(work(worker));
     }
@@ -56,10 +65,10 @@ impl Worker {
     pub(crate) fn job(&self) -> Job {
         let now = Instant::now();
         self.0.lock().running.push(now);
-        Job(self.clone(), now)
+        Job { worker: self.clone(), began: now }
     }
 
-    /// Carries out a job.
+    /// Runs a future as a job. The job begins with this call, not when the future is first polled.
     pub(crate) fn work<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
         let job = self.job();
         async move {
@@ -90,30 +99,49 @@ impl Worker {
 
 impl Drop for Job {
     fn drop(&mut self) {
-        let mut record = self.0.0.lock();
+        let mut record = self.worker.0.lock();
         record.jobs += 1;
-        if let Some(place) = record.running.iter().position(|began| *began == self.1) {
-            record.running.remove(place);
+
+        if let Some(index) = record.running.iter().position(|began| *began == self.began) {
+            record.running.remove(index);
         }
     }
 }
 
 impl Collector for Workers {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let all = self.status();
-        let mut totals = |name, help, read: fn(&WorkerStatus) -> u64| {
-            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-            all.iter().try_for_each(|one| {
-                ConstCounter::new(read(one)).encode(family.encode_family(&[("worker", one.name.as_str())])?)
-            })
-        };
-        totals("worker_jobs", "Jobs that a background worker has ended", |one| one.jobs)?;
-        totals("worker_errors", "Failures of a background worker", |one| one.errors)?;
-        let seconds = |one: &WorkerStatus| Duration::from_millis(one.busy_ms.unwrap_or(0)).as_secs_f64();
-        let busy = all.iter().map(|one| ([("worker", one.name.as_str())], seconds(one)));
+        let workers = self.status();
+
+        let help = "Jobs that a background worker has ended";
+        encode_counters(&mut encoder, "worker_jobs", help, &workers, |worker| worker.jobs)?;
+
+        let help = "Failures of a background worker";
+        encode_counters(&mut encoder, "worker_errors", help, &workers, |worker| worker.errors)?;
+
         let help = "Age of the oldest running job of a background worker, or 0";
-        rondo_metrics::gauges(&mut encoder, "worker_busy", help, Some(&Unit::Seconds), busy)
+        let busy_seconds = workers.iter().map(|worker| {
+            let busy = Duration::from_millis(worker.busy_ms.unwrap_or(0));
+            ([("worker", worker.name.as_str())], busy.as_secs_f64())
+        });
+        rondo_metrics::gauges(&mut encoder, "worker_busy", help, Some(&Unit::Seconds), busy_seconds)
     }
+}
+
+/// Encodes a metric that has one counter for each worker.
+fn encode_counters(
+    encoder: &mut DescriptorEncoder<'_>,
+    name: &str,
+    help: &str,
+    workers: &[WorkerStatus],
+    value_of: fn(&WorkerStatus) -> u64,
+) -> fmt::Result {
+    let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+
+    for worker in workers {
+        let labels = [("worker", worker.name.as_str())];
+        ConstCounter::new(value_of(worker)).encode(family.encode_family(&labels)?)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

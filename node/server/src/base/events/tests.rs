@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rondo_ring::topology::{Change, Facts};
-use rondo_ring::{NodeId, PartitionCount, ReplicationFactor};
+use rondo_ring::topology::{Change, Facts, Role, TopologyMember};
+use rondo_ring::{NodeId, PartitionCount, ReplicationFactor, Topology};
 use tempfile::TempDir;
 
 use super::*;
