@@ -1,4 +1,4 @@
-//! The errors that end a node.
+//! The errors that keep a node from starting, or that end a running one. Their messages are for the operator.
 
 use std::net::SocketAddr;
 
@@ -27,8 +27,8 @@ pub enum ServerError {
     /// The certificate for other nodes cannot be used.
     #[error(transparent)]
     Certificate(#[from] rondo_tls::TlsError),
-    /// Every node that answered refused this one: the data directory belongs to another cluster, the secret differs, or
-    /// they cannot speak TLS.
+    /// Every node that responded has refused this one. The data directory belongs to another cluster, the secret
+    /// differs, or the nodes cannot agree on TLS.
     #[error("{0}; nothing was written, and no node of its own cluster responded")]
     Refused(#[from] JoinRefusal),
     /// This node was removed from its cluster while it was away, and could not restart as a new one.
@@ -40,13 +40,14 @@ pub enum ServerError {
          must exit. Two nodes must never share a data directory, a copy of it, or a name. If that process has exited, \
          this directory is an old copy: start the node again"
     )]
+    /// A later process has taken over this node's id. That process continues, and this one ends.
     Succeeded {
         /// Address of the other process.
         address: String,
-        /// Number of its start.
+        /// The other process's start number, which counts the starts of this node.
         start: u64,
     },
-    /// The data directory is a copy of that of a member, or seems to be one.
+    /// The data directory is a copy of a member's directory, or seems to be one.
     #[error("{0}. To turn copies into a separate cluster, run `rondo fork NAME DIR` on each")]
     Copy(String),
     /// The system refused a thread, a signal or a file.
@@ -54,7 +55,7 @@ pub enum ServerError {
     System(#[from] std::io::Error),
 }
 
-/// A node refused this one, because their secrets, clusters or authorities differ.
+/// A node has refused this one, because their secrets, clusters or CAs differ.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("refused by the node at {address}: {cause}")]
 pub struct JoinRefusal {

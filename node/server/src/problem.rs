@@ -1,7 +1,9 @@
-//! Everything that can be wrong with a cluster or a member, as values.
+//! Everything that can be wrong with a cluster or a member, as values. `rondo status` shows these problems.
 //!
-//! Checks produce problems, and rules match on them. They become text last, when it is known who reads them
-//! (`problem/sentence.rs` and `problem/remedy.rs`). No rule looks at that text.
+//! The health checks produce [`Problem`]s, and the rules for the cluster's verdict match on them. A problem becomes
+//! text only at the end: a *sentence* that says what is wrong (`problem/sentence.rs`), and a *remedy*
+//! (`problem/remedy.rs`). The text depends on its reader, the [`Audience`], whose access token may not see every bucket
+//! or key. No rule looks at the text.
 //!
 //! Members send their problems to each other by the names of the variants and fields (`problem/wire.rs`). So a new
 //! variant can go anywhere, and a released one must keep its names and its meaning.
@@ -35,11 +37,11 @@ pub(crate) const UNSET_ZONE: &str = "default";
 #[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum Problem {
     // Members and quorums, as the node that answers sees them.
-    /// A member does not serve. `down` has all members that are down, and `way_out` gives them up.
+    /// A member does not serve. `down` has all members that are down, and `way_out` says how to continue without them.
     Absent { member: String, why: Absence, way_out: WayOut, down: Vec<String> },
-    /// A member has not answered the question for its problems.
+    /// A member has not responded to the request for its problems.
     NoReport { member: String },
-    /// A member's reads do not count in some partitions, while requests fail.
+    /// A member is waiting for a refill, so its reads do not count in some partitions, and requests fail.
     AwaitsRefill { member: String },
     /// A member answers, but lacks writes.
     Behind { member: String, behind: Behind },
@@ -49,13 +51,14 @@ pub enum Problem {
     NoQuorum { buckets: BucketSet, shortage: Shortage, failing: usize, partitions: usize, sites: Vec<String> },
     /// A recovery gave up most replicas of some keys of a linearizable bucket.
     BucketLost { bucket: String },
-    /// A conversion has closed a bucket. `written` is `None` until the bucket has its new kind.
+    /// A conversion has closed a bucket. It copies the keys aside, and then writes them back. `written` is `None` until
+    /// the bucket has its new kind.
     BucketConverting { bucket: String, copied: u64, written: Option<u64>, waits_for: Option<Holdup> },
     /// The cluster is too small for the default N.
     DefaultNTooHigh { n: u8, room: Room },
     /// The cluster is too small for the N of a bucket.
     BucketNTooHigh { bucket: String, n: u8, is_linearizable: bool, room: Room },
-    /// Deleted objects wait for a member.
+    /// Deleted objects cannot be reaped because of a member.
     ReapingDelayed { member: String, delay: Delay },
     /// The members run these releases.
     MixedReleases { releases: Vec<String> },
@@ -75,13 +78,13 @@ pub enum Problem {
     OnlyOneRegion { region: String, buckets: Vec<String>, default_n: u8 },
     /// A member stores more than its share, which these new nodes would correct.
     ZonesUneven { n: u8, member: String, zone: String, percent: u32, fair_percent: u32, additions: Vec<NewNodes> },
-    /// A member runs outside the zone for which its replicas are placed.
+    /// A member runs in the zone `actual`, but its replicas are placed as if it were in the zone `placed`.
     OutsideItsZone { member: String, actual: String, placed: String },
     /// These members run on one machine, and have replicas of the same keys.
     SharedMachine { machine: String, members: Vec<String> },
 
     // Disks and processes.
-    /// A disk has little room left. `relief` would take data from it.
+    /// A disk has little room left. Adding the nodes in `relief` would take data from it.
     DiskAlmostFull { member: String, relief: Option<NewNodes> },
     /// A disk refuses writes for lack of space.
     DiskFull { member: String },
@@ -95,15 +98,16 @@ pub enum Problem {
     DiskHung { member: String, wait: Duration },
     /// Syncs take this long.
     DiskSlow { member: String, sync: Duration },
-    /// Syncs take this long, which is so much longer than at its peers that the member has stepped down.
+    /// Syncs take this long. That is so much longer than at its peers that the member has stepped down: other replicas
+    /// coordinate its writes.
     DiskSlower { member: String, sync: Duration },
     /// Every member has a slow or hung disk.
     AllDisksSlow,
-    /// A store takes writes, but has damaged or incomplete data. It describes that itself.
+    /// A store accepts writes, but has damaged or incomplete data. `trouble` is the store's own description.
     DiskTrouble { member: String, trouble: String },
     /// A process gets no CPU for this share of the time.
     Stalls { member: String, percent: u8 },
-    /// The peers of a member keep asking it to step down.
+    /// A member is so slow that its peers keep asking it to let other replicas coordinate its writes.
     AskedToStepDown { member: String },
     /// Large packets are lost between a member and all of its peers.
     Isolated { member: String },
@@ -117,12 +121,12 @@ pub enum Problem {
     Unresolved { host: String, error: String },
     /// The traces of a member do not reach their collector.
     TracesLost { member: String },
-    /// The reader of a member's log takes no lines.
+    /// The program that reads a member's log has stopped taking lines.
     LogStalled { member: String },
     /// A data directory has the folder of a former member.
     DataSetAside { member: String, folder: String },
 
-    // Work that stands still.
+    // Work that is stuck.
     /// The node that answers has left the cluster, and hands over its last data.
     NoLongerMember,
     /// A member with an old disk cannot vote again while these members are down.
@@ -131,7 +135,7 @@ pub enum Problem {
     HintsStuck { member: String, target: String },
     /// Partitions should move, and do not.
     MoveStuck { member: String, why: MoveBlocker },
-    /// This many keys keep the intents of transactions.
+    /// This many keys still have the intents of unfinished transactions.
     IntentsStuck { member: String, keys: u64 },
     /// A member cannot reap its expired documents while another one is down.
     DocumentsKept { member: String, documents: u64, bytes: u64, down: String },
@@ -167,7 +171,8 @@ pub enum Problem {
     BackupUnencrypted,
 
     // Credentials. Times are in seconds since 1970.
-    /// A token that is in use expires soon, or has expired. It names no member, so that all reports count as one.
+    /// An access token that is in use expires soon, or has expired. This names no member, so that the reports of all
+    /// members count as one problem.
     TokenExpires { token: String, at_s: i64, has_expired: bool },
     /// A certificate expires soon, or has expired.
     CertificateExpires { member: String, certificate: Certificate, at_s: i64, has_expired: bool },
@@ -182,7 +187,8 @@ pub enum Problem {
     /// A pod lacks a permission.
     PodForbidden { error: String },
 
-    /// A problem of a member of another release, of which this one has only the text and the consequences.
+    /// A problem from a member of another release, which this release knows only by its text. `subject` says which
+    /// readers may see that text. The two flags are the results of the methods with the same names.
     Worded { advice: Advice, subject: Option<Subject>, stores_nothing: bool, degrades: bool },
 }
 
@@ -197,12 +203,12 @@ pub enum Absence {
     Failing,
 }
 
-/// What gives up the members that are down.
+/// How an operator can continue without the members that are down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WayOut {
     /// `rondo remove`.
     Remove,
-    /// Empty nodes with their names, because too few members would remain, or their disks are too small.
+    /// Starting empty nodes with the same names, because too few members would remain, or their disks are too small.
     Replace,
     /// `rondo recover`, because too few voters or regions are left, or because the operator has to confirm a loss.
     Recover,
@@ -265,7 +271,7 @@ pub enum MoveBlocker {
 /// The certificates of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Certificate {
-    /// The certificate of the CA of the peer certificates.
+    /// The certificate of the CA that signs the peer certificates.
     Authority,
     /// The certificate that clients see.
     Client,
@@ -276,7 +282,7 @@ pub enum Certificate {
 impl Problem {
     /// The check that finds this problem, which also decides its severity. `None` for a check of a later release.
     pub fn check(&self) -> Option<Check> {
-        Some(match self {
+        let check = match self {
             Self::NoQuorum { .. } | Self::BucketLost { .. } => Check::Quorum,
             Self::Absent { .. }
             | Self::NoReport { .. }
@@ -326,10 +332,11 @@ impl Problem {
             Self::PodWaits { .. } => Check::Stopping,
             Self::RolloutBlocked { .. } | Self::PodsMissing { .. } | Self::PodForbidden { .. } => Check::Pods,
             Self::Worded { advice, .. } => return Check::named(&advice.check),
-        })
+        };
+        Some(check)
     }
 
-    /// The name of the check, also of one that only a later release has.
+    /// The name of the check that finds this problem, even if only a later release has that check.
     pub fn check_name(&self) -> &str {
         match self {
             Self::Worded { advice, .. } => &advice.check,
@@ -350,8 +357,11 @@ impl Problem {
 
     /// Whether a cluster with this problem is not healthy, even if all replicas answer.
     pub fn degrades(&self) -> bool {
+        if self.stores_nothing() {
+            return true;
+        }
+
         match self {
-            _ if self.stores_nothing() => true,
             Self::NoQuorum { .. }
             | Self::Behind { .. }
             | Self::BucketLost { .. }
@@ -368,7 +378,7 @@ impl Problem {
     /// Whether this problem helps to explain why a cluster is not healthy.
     pub fn is_reason(&self) -> bool {
         match self {
-            // That is the effect, not the cause.
+            // A missing quorum is the effect of other problems, not a cause.
             Self::NoQuorum { .. } => false,
             Self::Absent { .. } | Self::AwaitsRefill { .. } | Self::UnderReplicated => true,
             _ => self.degrades(),
@@ -380,11 +390,13 @@ impl Problem {
     pub fn advice(&self, audience: &dyn Audience) -> Advice {
         let problem = self.sentence(audience);
         let remedy = self.remedy(audience);
+
         if let Self::Worded { advice, .. } = self {
             return Advice { problem, remedy, ..advice.clone() };
         }
 
-        self.check().expect("invariant: only a worded problem can lack a check").advice(problem, remedy)
+        let check = self.check().expect("invariant: only a worded problem can lack a check");
+        check.advice(problem, remedy)
     }
 
     /// The sentence and the remedy in one line, for a reader who may see everything.

@@ -1,4 +1,7 @@
-//! The monotonic clock and the wall clock of the process.
+//! The two clocks of a node.
+//!
+//! [`Clock`] is monotonic, and measures timeouts and intervals. [`SystemClock`] is the wall clock, which gives
+//! timestamps. In the simulator, both run on virtual time.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -40,7 +43,11 @@ pub(crate) struct SystemClock;
 
 impl WallClock for SystemClock {
     fn now_us(&self) -> u64 {
-        let of_system = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_micros() as u64;
-        rondo_host::simulated::host().map_or_else(of_system, |host| host.wall_us())
+        if let Some(host) = rondo_host::simulated::host() {
+            return host.wall_us();
+        }
+
+        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
+        since_1970.as_micros() as u64
     }
 }

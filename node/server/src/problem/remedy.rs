@@ -1,4 +1,7 @@
-//! What an operator can do about a problem. The text has no final full stop.
+//! The remedy for each [`Problem`]: what an operator can do about it, usually with the command to run.
+//!
+//! A remedy follows the sentence that says what is wrong (`sentence.rs`), and its "it" or "they" refers to that
+//! sentence. It has no final full stop. The main function is one table, in which the first arm that matches wins.
 
 use rondo_antientropy::Delay;
 use rondo_coordinator::Holdup;
@@ -7,11 +10,13 @@ use super::sentence::zone_in_words;
 use super::{Absence, Audience, MoveBlocker, NewNodes, Problem, Room, Shortage, Subject, UNSET_ZONE, WayOut};
 
 impl Problem {
+    /// What to do about this problem. A command has a placeholder for a bucket that the audience may not know.
     pub(super) fn remedy(&self, audience: &dyn Audience) -> String {
-        let shown = |bucket: &str| if audience.sees_bucket(bucket) { bucket.to_owned() } else { "BUCKET".into() };
+        let bucket_arg = |bucket: &str| if audience.sees_bucket(bucket) { bucket.to_owned() } else { "BUCKET".into() };
+
         match self {
             Self::Absent { member, why: Absence::Down, way_out, down } => {
-                format!("Start it again, and it will catch up. {}", giving_up(member, *way_out, down))
+                format!("Start it again, and it will catch up. {}", how_to_give_up(member, *way_out, down))
             }
             Self::Absent { .. } | Self::AwaitsRefill { .. } | Self::UnderReplicated => {
                 "This usually resolves itself. Run rondo events to see what happened".into()
@@ -26,15 +31,15 @@ impl Problem {
             Self::BucketLost { bucket } => format!(
                 "Restore the keys with rondo restore, from a backup or with --disks. Or accept that the bucket's \
                  counters may go backwards: rondo bucket accept-loss {}",
-                shown(bucket)
+                bucket_arg(bucket)
             ),
             Self::BucketConverting { bucket, written: None, .. } => {
-                format!("Wait, or reopen the bucket as it was: rondo bucket convert {} --cancel", shown(bucket))
+                format!("Wait, or reopen the bucket as it was: rondo bucket convert {} --cancel", bucket_arg(bucket))
             }
             Self::BucketConverting { bucket, waits_for: Some(Holdup::Copy), .. } => format!(
                 "Bring back the nodes that had it. Or give up the remaining keys, and restore them from a backup: \
                  rondo bucket convert {} --cancel --accept-loss",
-                shown(bucket)
+                bucket_arg(bucket)
             ),
             Self::BucketConverting { waits_for: Some(_), .. } => {
                 "No key is lost. It continues once every member is up or removed, and has free disk space".into()
@@ -48,7 +53,7 @@ impl Problem {
                 format!("{}, or lower its N, which pauses the bucket: {command}", room.enlargement())
             }
             Self::BucketNTooHigh { bucket, room, .. } => {
-                let command = format!("rondo bucket set {} n={}", shown(bucket), room.replicas());
+                let command = format!("rondo bucket set {} n={}", bucket_arg(bucket), room.replicas());
                 format!("{}, or lower its N: {command}", room.enlargement())
             }
             Self::ReapingDelayed { delay: Delay::NoAnswer | Delay::Hint, .. } | Self::DocumentsKept { .. } => {
@@ -105,7 +110,7 @@ impl Problem {
             Self::DiskFull { .. } | Self::DiskFailed { .. } | Self::DiskTrouble { .. } => {
                 "See the node's log for details: rondo log".into()
             }
-            Self::RepairsPaused { missing } => making_room(&missing.member),
+            Self::RepairsPaused { missing } => how_to_make_room(&missing.member),
             Self::NoSpaceToTakeOver { .. } => {
                 "Before you give up a member that is down, add a node, make the volume larger, or delete data. An empty \
                  node with the same name replaces it without that"
@@ -114,7 +119,9 @@ impl Problem {
             Self::DiskHung { .. } => {
                 "Check the device and the kernel log. If the disk does not recover, replace the node".into()
             }
-            Self::DiskSlow { .. } | Self::DiskSlower { .. } => "Check the device, its IOPS limit, and other processes that use it".into(),
+            Self::DiskSlow { .. } | Self::DiskSlower { .. } => {
+                "Check the device, its IOPS limit, and other processes that use it".into()
+            }
             Self::AllDisksSlow => "Check their shared storage, or reduce the write load".into(),
             Self::Stalls { .. } => "Check its CPU limit, other busy processes, and swapping".into(),
             Self::AskedToStepDown { .. } => "Check its CPU limit, its disk and its network".into(),
@@ -151,7 +158,7 @@ impl Problem {
                 format!("Check the disk and the log of {target}. rondo hints shows the backlog")
             }
             Self::MoveStuck { member, why: MoveBlocker::NoSpace { .. } } => {
-                format!("{}. A leave can be cancelled with rondo stay", making_room(member))
+                format!("{}. A leave can be cancelled with rondo stay", how_to_make_room(member))
             }
             Self::MoveStuck { .. } => {
                 "Run rondo transfers to see which member it is waiting for. Fix or remove that member".into()
@@ -173,7 +180,7 @@ impl Problem {
                 "A group is never split. Use smaller groups for new keys, such as one per month".into()
             }
             Self::QuotaNear { bucket, .. } | Self::QuotaReached { bucket, .. } => {
-                format!("Delete keys, or raise the quota: rondo bucket set {} quota=SIZE", shown(bucket))
+                format!("Delete keys, or raise the quota: rondo bucket set {} quota=SIZE", bucket_arg(bucket))
             }
 
             Self::NoBackup | Self::BackupOld { .. } => {
@@ -220,8 +227,8 @@ impl Problem {
     }
 }
 
-/// What lets a member take copies again.
-fn making_room(member: &str) -> String {
+/// What to do for a member that has paused its copies for lack of disk space.
+fn how_to_make_room(member: &str) -> String {
     format!(
         "Add a node, make the volume larger, or delete data, and the copies resume by themselves. If they matter more \
          than new writes, lower disk.copy_margin_bytes on {member} and restart it"
@@ -229,7 +236,7 @@ fn making_room(member: &str) -> String {
 }
 
 /// What to do if a member that is down does not return.
-fn giving_up(member: &str, way_out: WayOut, down: &[String]) -> String {
+fn how_to_give_up(member: &str, way_out: WayOut, down: &[String]) -> String {
     match way_out {
         WayOut::Recover => {
             format!("If the disks of all down nodes are permanently lost: rondo recover --lost {}", down.join(","))
@@ -240,11 +247,13 @@ fn giving_up(member: &str, way_out: WayOut, down: &[String]) -> String {
 }
 
 impl Room {
+    /// The highest N for which the cluster has room.
     fn replicas(self) -> usize {
         let (Self::Members(replicas) | Self::Slots(replicas)) = self;
         replicas
     }
 
+    /// How to make room for more replicas.
     fn enlargement(self) -> &'static str {
         match self {
             Self::Members(_) => "Add nodes",
@@ -254,6 +263,7 @@ impl Room {
 }
 
 impl NewNodes {
+    /// For example, "2 nodes of weight 3 in zone a".
     fn in_words(&self) -> String {
         let mut words = if self.count == 1 { "a node".into() } else { format!("{} nodes", self.count) };
         if self.weight != 1 {

@@ -1,4 +1,9 @@
-//! The sentence that says what is wrong. It has no full stop.
+//! The sentence that tells an operator what is wrong, for each [`Problem`].
+//!
+//! A sentence has no full stop, because callers join it with other text, such as the remedy. It is written for an
+//! [`Audience`], and leaves out the names of buckets, keys and access tokens that this reader may not know.
+//!
+//! The main function is one table, with the problems in about the order of their declaration.
 
 use std::fmt;
 use std::time::Duration;
@@ -24,6 +29,7 @@ impl Problem {
         }
 
         let is_hidden = |bucket: &str| !audience.sees_bucket(bucket);
+
         match self {
             Self::Absent { member, why, .. } => format!("{member} {why}"),
             Self::NoReport { member } => format!("{member} is not responding"),
@@ -31,7 +37,7 @@ impl Problem {
             Self::UnderReplicated => "some partitions are not fully replicated yet".into(),
             Self::NoQuorum { buckets, shortage, failing, partitions, sites } => {
                 let partitions = counted(partitions, "partition", "partitions");
-                let buckets = bucket_set(buckets, audience);
+                let buckets = bucket_set_in_words(buckets, audience);
                 let verb = if *shortage == Shortage::Readers { "read" } else { "written" };
                 let place = if sites.is_empty() { String::new() } else { format!(" in {}", sites.join(", ")) };
                 format!("{failing} of {partitions} of {buckets} cannot be {verb}{place}")
@@ -44,15 +50,12 @@ impl Problem {
                 "a bucket refuses requests while it is being converted".into()
             }
             Self::BucketConverting { bucket, copied, written, waits_for } => {
-                let progress = match written {
-                    Some(written) => format!("{written} of {copied} keys are written back"),
-                    None => format!("{copied} keys are copied"),
+                let progress = conversion_progress_in_words(*copied, *written);
+                let wait = match waits_for {
+                    Some(holdup) => format!(", and it waits for {}", holdup.in_words()),
+                    None => String::new(),
                 };
-                let wait = waits_for.map(|holdup| format!(", and it waits for {}", holdup.in_words()));
-                format!(
-                    "bucket {bucket} refuses requests while it is being converted: {progress}{}",
-                    wait.unwrap_or_default()
-                )
+                format!("bucket {bucket} refuses requests while it is being converted: {progress}{wait}")
             }
             Self::DefaultNTooHigh { n, room } => format!("n is {n}, but the cluster has only {room}"),
             Self::BucketNTooHigh { bucket, room, .. } if is_hidden(bucket) => {
@@ -165,7 +168,8 @@ impl Problem {
                 format!("{member} keeps {documents} ({:.1} MB) while {down} is down", *bytes as f64 / 1e6)
             }
 
-            // Releases up to 0.5.0 take the word after the last " in bucket " of these four for the subject.
+            // Releases up to 0.5.0 parse these four sentences. They take the word after the last " in bucket " as the
+            // bucket, and use it to decide who may see the sentence.
             Self::LargeKey { member, bucket, key, mebibytes } => {
                 format!("the versions of key {key:?} in bucket {bucket} take more than {mebibytes} MiB on {member}")
             }
@@ -263,13 +267,15 @@ impl fmt::Display for Certificate {
     }
 }
 
+/// The names of those buckets that the audience may know.
 fn shown_names<'a>(buckets: &'a [String], audience: &dyn Audience) -> Vec<&'a str> {
     buckets.iter().map(String::as_str).filter(|name| audience.sees_bucket(name)).collect()
 }
 
-fn bucket_set(buckets: &BucketSet, audience: &dyn Audience) -> String {
+fn bucket_set_in_words(buckets: &BucketSet, audience: &dyn Audience) -> String {
     let BucketSet::Named(names) = buckets else { return "buckets with the default N, R and W".into() };
     let names = shown_names(names, audience);
+
     match names.len() {
         0 => "another bucket".into(),
         1 => format!("bucket {}", names[0]),
@@ -278,7 +284,14 @@ fn bucket_set(buckets: &BucketSet, audience: &dyn Audience) -> String {
     }
 }
 
-/// Why deleted objects wait for a member.
+fn conversion_progress_in_words(copied: u64, written: Option<u64>) -> String {
+    match written {
+        Some(written) => format!("{written} of {copied} keys are written back"),
+        None => format!("{copied} keys are copied"),
+    }
+}
+
+/// Why a member keeps deleted objects from being reaped.
 pub(crate) fn delay_in_words(member: &str, delay: Delay) -> String {
     match delay {
         Delay::NoAnswer => format!("{member} is not responding"),
@@ -291,6 +304,7 @@ pub(crate) fn delay_in_words(member: &str, delay: Delay) -> String {
     }
 }
 
+/// Which writes a member lacks, and whether it is catching up.
 fn backlog_in_words(behind: &Behind) -> String {
     let writes = match behind.writes {
         0 => "writes".into(),
@@ -305,6 +319,7 @@ fn backlog_in_words(behind: &Behind) -> String {
     format!("it lacks {writes}{size} from the last {} s, and {trend}", behind.oldest_seconds.max(1))
 }
 
+/// Why a move is stuck. `this` is the name of the member that reports it.
 fn blocker_in_words(this: &str, blocker: &MoveBlocker) -> String {
     match blocker {
         MoveBlocker::Copy { obstacle, peer } => {
@@ -347,6 +362,7 @@ fn time_in_words(time: Duration) -> String {
     }
 }
 
+/// A size in decimal units, such as "1.5 GB".
 pub(crate) fn bytes_in_words(bytes: u64) -> String {
     let units = [(1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "kB")];
     match units.into_iter().find(|(unit, _)| bytes as f64 >= *unit) {

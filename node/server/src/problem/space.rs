@@ -1,4 +1,7 @@
-//! Disk space that is missing for a move.
+//! Describes the disk space that members lack for the partitions that they would receive.
+//!
+//! [`MissingSpace`] is a part of several problems. [`DoesNotFit`] is the error with which a change to the cluster is
+//! refused if its data would not fit.
 
 use std::fmt;
 
@@ -9,9 +12,9 @@ use super::bytes_in_words;
 /// The disk space that a member lacks for copies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissingSpace {
-    /// Its name.
+    /// The name of the member.
     pub member: String,
-    /// An estimate.
+    /// An estimate of the missing space.
     pub bytes: u64,
 }
 
@@ -21,13 +24,18 @@ pub struct DoesNotFit(pub Vec<MissingSpace>);
 
 impl fmt::Display for DoesNotFit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        /// The number of members that the message names.
         const NAMED_MAX: usize = 5;
-        let named = self.0.iter().take(NAMED_MAX).map(|it| format!("{} on {}", bytes_in_words(it.bytes), it.member));
-        write!(f, "the data would not fit: the disks lack about {}", Vec::from_iter(named).join(", "))?;
 
-        if self.0.len() > NAMED_MAX {
-            let total = bytes_in_words(self.0.iter().fold(0, |sum: u64, it| sum.saturating_add(it.bytes)));
-            write!(f, ", and {total} on {} members in all", self.0.len())?;
+        let members = &self.0;
+        let in_words = |missing: &MissingSpace| format!("{} on {}", bytes_in_words(missing.bytes), missing.member);
+        let named: Vec<String> = members.iter().take(NAMED_MAX).map(in_words).collect();
+        write!(f, "the data would not fit: the disks lack about {}", named.join(", "))?;
+
+        if members.len() > NAMED_MAX {
+            let total_bytes = members.iter().map(|missing| missing.bytes).fold(0, u64::saturating_add);
+            let total = bytes_in_words(total_bytes);
+            write!(f, ", and {total} on {} members in all", members.len())?;
         }
         Ok(())
     }

@@ -1,4 +1,8 @@
-//! What a problem names that not every client may know.
+//! Hides the names in a problem that its reader may not know.
+//!
+//! Any client may ask for the cluster's health, but its access token may cover only some buckets. An [`Audience`] says
+//! what a reader may know. If a problem is about a key, an index, a group or an access token, that is its [`Subject`].
+//! A reader that may not know the subject gets a placeholder instead of the sentence.
 
 use serde::{Deserialize, Serialize};
 
@@ -34,8 +38,8 @@ impl Audience for Everyone {
     }
 }
 
-/// A name for whose sake the whole sentence of a problem is hidden. A sentence that names only buckets needs no
-/// subject: it leaves out each one that the audience may not know.
+/// A name that causes the whole sentence of a problem to be hidden. A sentence that names only buckets needs no
+/// subject, because it leaves out each bucket that the audience may not know.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the variants describe their field")]
 pub enum Subject {
@@ -85,6 +89,7 @@ impl Problem {
             Self::Worded { subject, .. } => subject.clone()?,
             _ => return None,
         };
-        (!subject.is_known_to(audience)).then_some(subject)
+
+        if subject.is_known_to(audience) { None } else { Some(subject) }
     }
 }

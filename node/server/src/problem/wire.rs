@@ -1,4 +1,8 @@
-//! Problems on their way between members, which may run different releases.
+//! Converts problems to and from the form in which members send them to each other.
+//!
+//! Members may run different releases, so the receiver may not know a variant. A problem therefore travels as JSON,
+//! together with its text and its consequences. If the receiver cannot parse the JSON, it keeps the rest as a
+//! [`Problem::Worded`]. Below cluster version 11, members send only the text, an [`Advice`].
 
 use rondo_api::reports::ReportedProblem;
 use rondo_api::{Advice, Check};
@@ -6,7 +10,7 @@ use rondo_storage::store::StoreStatus;
 
 use super::{Audience, Everyone, Problem, Subject};
 
-/// An audience that may know no name.
+/// An audience that may know no name. If its text differs from the full text, a problem contains restricted names.
 pub(super) struct Stranger;
 
 impl Audience for Stranger {
@@ -24,7 +28,7 @@ impl Audience for Stranger {
 }
 
 impl Problem {
-    /// The problem as a member sends it, with all that a release needs which does not know the variant.
+    /// The problem as a member sends it. This includes all that a release needs if it does not know the variant.
     pub(crate) fn reported(&self) -> ReportedProblem {
         let advice = self.advice(&Everyone);
         ReportedProblem {
@@ -43,34 +47,50 @@ impl Problem {
         serde_json::from_str(&value).unwrap_or(Self::Worded { advice, subject, stores_nothing, degrades })
     }
 
-    /// The problems in the text of a member below cluster version 11. **Only this function searches a sentence.**
+    /// The problems in the text that a member sends below cluster version 11. **Only this function and its helpers
+    /// search a sentence.**
     pub(crate) fn from_advice(member: &str, advice: Advice) -> Vec<Self> {
         let check = Check::named(&advice.check);
-
-        // Releases up to 0.5.0 list all troubles of a store in one sentence, and a full disk comes first.
-        let full = format!("the disk of {member} has a problem: {}", StoreStatus::DISK_FULL);
-        if let (Some(Check::Disk), Some(rest)) = (check, advice.problem.strip_prefix(&full)) {
-            let mut problems = vec![Self::DiskFull { member: member.into() }];
-            if let Some(trouble) = rest.strip_prefix("; ") {
-                problems.push(Self::DiskTrouble { member: member.into(), trouble: trouble.into() });
-            }
+        if check == Some(Check::Disk)
+            && let Some(problems) = parse_full_disk(member, &advice.problem)
+        {
             return problems;
         }
 
-        // The bucket follows the key or the fields. Those can have any text, so the last mention counts.
-        let rest = advice.problem.rsplit_once(" in bucket ").map_or("", |(_, rest)| rest);
-        let bucket = rest.split(' ').next().unwrap_or_default().to_owned();
-        let subject = match check {
-            Some(Check::Keys) => Some(Subject::Key { bucket }),
-            Some(Check::Index) => Some(Subject::Index { bucket }),
-            Some(Check::Group) => Some(Subject::Group { bucket }),
-            Some(Check::Token) => Some(Subject::Token),
-            _ => None,
-        };
+        let subject = parse_subject(check, &advice.problem);
 
         // A member of this release also sends text until the upgrade is finished.
-        let has_failed = advice.problem == Self::DiskFailed { member: member.into() }.to_string();
-        let stores_nothing = has_failed || check == Some(Check::HungDisk);
+        let has_failed_disk = advice.problem == Self::DiskFailed { member: member.into() }.to_string();
+        let stores_nothing = has_failed_disk || check == Some(Check::HungDisk);
         vec![Self::Worded { advice, subject, stores_nothing, degrades: stores_nothing }]
+    }
+}
+
+/// The problems in a sentence that reports a full disk. Releases up to 0.5.0 list all troubles of a store in one
+/// sentence, and a full disk comes first.
+fn parse_full_disk(member: &str, sentence: &str) -> Option<Vec<Problem>> {
+    let full = format!("the disk of {member} has a problem: {}", StoreStatus::DISK_FULL);
+    let rest = sentence.strip_prefix(&full)?;
+
+    let mut problems = vec![Problem::DiskFull { member: member.into() }];
+    if let Some(trouble) = rest.strip_prefix("; ") {
+        problems.push(Problem::DiskTrouble { member: member.into(), trouble: trouble.into() });
+    }
+    Some(problems)
+}
+
+/// What a sentence names that not every client may know.
+fn parse_subject(check: Option<Check>, sentence: &str) -> Option<Subject> {
+    // The bucket follows the key or the indexed fields. Those can contain any text, so the last mention of a bucket
+    // counts.
+    let rest = sentence.rsplit_once(" in bucket ").map_or("", |(_, rest)| rest);
+    let bucket = rest.split(' ').next().unwrap_or_default().to_owned();
+
+    match check? {
+        Check::Keys => Some(Subject::Key { bucket }),
+        Check::Index => Some(Subject::Index { bucket }),
+        Check::Group => Some(Subject::Group { bucket }),
+        Check::Token => Some(Subject::Token),
+        _ => None,
     }
 }
