@@ -1,11 +1,11 @@
-//! The engine's background threads, which write all of its tables.
+//! The engine's background threads, which flush memtables and merge tables.
 //!
 //! - The flush thread ([`flush_loop`]) writes full memtables to tables, and then removes the segments of the commit log
 //!   that are no longer needed.
 //! - The compaction threads ([`merge_loop`]) each serve some keyspaces. They merge tables into deeper levels
 //!   (`merges.rs`), and rewrite tables in which many rows are overwritten or deleted (`reclaim.rs`).
 //!
-//! Each thread sleeps until it is signalled, or for at most a second. Work that fails changes nothing, and is tried
+//! Each thread sleeps until it is signalled, or for at most a second. Work that fails loses no data, and is tried
 //! again when the thread next wakes. An erasure (`erasure.rs`) also rewrites tables, but on its caller's thread.
 
 mod erasure;

@@ -243,7 +243,7 @@ fn tables_to_examine(core: &Core, keyspace: Keyspace, goal: RoundGoal) -> Vec<Ar
 
 /// Rewrites a table if it has anything to erase. If the table is gone, a merge has already done that work.
 ///
-/// References to the table are dropped before the rewrite, whose commit waits until the table is no longer in use.
+/// References to the table are dropped before the rewrite, whose commit waits briefly for the table's readers.
 fn erase_from(core: &Core, keyspace: Keyspace, id: u64) -> Result<(), ErasureError> {
     let levels = Arc::clone(&core.catalogue.now().tables[keyspace as usize]);
     let level_table = levels.tables().find(|table| table.info.id == id).cloned();

@@ -261,7 +261,7 @@ pub(super) fn rewrite_values(core: &Core, run: Vec<ValueTable>) -> Result<(), En
     new_tables.value_change.removed = run.iter().map(|values| values.table.info.id).collect();
     new_tables.value_change.lost = reader.lost.take();
 
-    // The commit waits until the replaced tables are no longer in use.
+    // The commit waits briefly for readers of the replaced tables, and would take these references for readers.
     drop(run);
     new_tables.commit(|values| core.catalogue.commit_value_rewrite(values))
 }
