@@ -1,9 +1,11 @@
-//! `/v1/admin/leave`, `stay`, `remove`, `replace`, `weight`, `zone`, `regions` and `recover`: changes of the members.
-//! `/v1/admin/backup` is in `admin/backup.rs`, `/v1/admin/drain` in `admin/drain.rs`, and
-//! `/v1/admin/log` in `admin/log.rs`.
+//! The routes with which operators change the cluster.
 //!
-//! The cluster carries out a change in the background, so the response to an accepted request is a 202 that links to the
-//! progress. With `?plan=true` nothing changes, and the response says what would move.
+//! This file handles membership changes: `POST /v1/admin/leave`, `stay`, `remove`, `replace`, `weight`, `zone` and
+//! `regions`. They share one handler, [`change`], and differ only in their bodies, which are in [`changes`]. The other
+//! administrative routes, such as those for backups, buckets and access tokens, have a submodule each.
+//!
+//! The cluster carries out a change in the background, so the response to an accepted request is a 202 that links to
+//! the progress. With `?plan=true` nothing changes, and the response says which data would move.
 
 pub(crate) mod backup;
 pub(crate) mod buckets;
@@ -39,7 +41,7 @@ use changes::{ChangeBody, Join, Members};
 pub(crate) use changes::{Leave, Remove, Replace, Stay, Weight, Zone};
 use command::Command;
 pub(crate) use drain::drain;
-use plan::planned;
+use plan::describe_plan;
 pub(crate) use recover::recover;
 pub(crate) use regions::Regions;
 
@@ -50,33 +52,41 @@ const PROGRESS: &str = "/v1/transfers";
 pub(crate) async fn change<B: ChangeBody>(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     let (Command { body, is_plan, by }, space) = Command::<B>::read_move(state, parts, incoming, B::ALLOWED).await?;
     let view = state.view()?;
+    let topology = view.topology();
+
     let (member, change) = body.change(&Members(&view))?;
-    regions::check_buckets(state.service(), &change, view.topology().replicas_max())?;
-    let refused = |error| refused(&error, view.topology());
+    regions::check_buckets(state.service(), &change, topology.replicas_max())?;
+
+    let to_problem = |error| change_problem(&error, topology);
     if is_plan {
-        let plan = state.service().admin().plan(&[change]).await.map_err(refused)?;
-        return Ok(json(&planned(B::COMMAND, member, &plan, view.topology())));
+        let plan = state.service().admin().plan(&[change]).await.map_err(to_problem)?;
+        return Ok(json(&describe_plan(B::COMMAND, member, &plan, topology)));
     }
-    state.service().admin().request_change(change, by, space).await.map_err(refused)?;
-    let (node, id) = (member.name.clone(), member.id.to_string());
-    Ok(accepted(&AcceptedChange { change: B::COMMAND.into(), node, id, transfers: PROGRESS.into() }))
+
+    state.service().admin().request_change(change, by, space).await.map_err(to_problem)?;
+    Ok(accepted(&AcceptedChange {
+        change: B::COMMAND.into(),
+        node: member.name.clone(),
+        id: member.id.to_string(),
+        transfers: PROGRESS.into(),
+    }))
 }
 
-/// `POST /v1/admin/join?plan=true`: computes what a new node would move. The node itself requests the change.
+/// `POST /v1/admin/join?plan=true`: computes what would move if a new node joined. An operator can only plan a join,
+/// because the new node requests the change itself when it starts.
 pub(crate) async fn plan_join(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     let Command { body, is_plan, .. } = Command::<Join>::read(state, parts, incoming, Join::ALLOWED).await?;
     if !is_plan {
         return Err(Problem::parameter("plan", "", "true: a node with an empty data directory joins automatically"));
     }
+
     let view = state.view()?;
     let member = body.member(&Members(&view))?;
-    let plan = state
-        .service()
-        .admin()
-        .plan(&[Change::Join(member.clone())])
-        .await
-        .map_err(|error| refused(&error, view.topology()))?;
-    Ok(json(&planned("join", &member, &plan, view.topology())))
+
+    let changes = [Change::Join(member.clone())];
+    let plan = state.service().admin().plan(&changes).await;
+    let plan = plan.map_err(|error| change_problem(&error, view.topology()))?;
+    Ok(json(&describe_plan("join", &member, &plan, view.topology())))
 }
 
 /// A 202 response with what was accepted, and a link to the progress.
@@ -87,7 +97,8 @@ fn accepted(change: &impl Serialize) -> Response<Full<Bytes>> {
     response
 }
 
-fn refused(error: &ChangeError, topology: &Topology) -> Problem {
+/// The error response for a membership change that the cluster has not accepted.
+fn change_problem(error: &ChangeError, topology: &Topology) -> Problem {
     let kind = match error {
         ChangeError::NoSpace(does_not_fit) => return no_space(does_not_fit),
         ChangeError::NotServing => Kind::NotReady,
@@ -97,7 +108,7 @@ fn refused(error: &ChangeError, topology: &Topology) -> Problem {
     Problem::new(kind, with_names(error.to_string(), topology))
 }
 
-/// A 409 that says what is missing, and how to go on.
+/// A 409 that says how much disk space a change lacks, and what the operator can do about it.
 fn no_space(does_not_fit: &DoesNotFit) -> Problem {
     let detail = format!(
         "{does_not_fit}. Add a node, make the volumes larger, or delete data. To start anyway, add --ignore-space, or \
@@ -106,14 +117,17 @@ fn no_space(does_not_fit: &DoesNotFit) -> Problem {
     Problem::new(Kind::ChangeRefused, detail)
 }
 
-/// The name of a member. Its id, if this node does not know the member.
+/// The name of a member, or its id if the topology has no such member.
 pub(crate) fn name_of(id: NodeId, topology: &Topology) -> String {
     topology.member(id).map_or_else(|| id.to_string(), |member| member.name.clone())
 }
 
 /// Replaces the ids of members in a message by their names.
-fn with_names(message: String, topology: &Topology) -> String {
-    topology.members().iter().fold(message, |message, member| message.replace(&member.id.to_string(), &member.name))
+fn with_names(mut message: String, topology: &Topology) -> String {
+    for member in topology.members() {
+        message = message.replace(&member.id.to_string(), &member.name);
+    }
+    message
 }
 
 #[cfg(test)]
@@ -146,15 +160,15 @@ mod tests {
     #[test]
     fn a_refusal_says_why_by_name() {
         let view = view(3);
-        let check = |change| refused(&view.topology().check(&change).unwrap_err().into(), view.topology());
+        let check = |change| change_problem(&view.topology().check(&change).unwrap_err().into(), view.topology());
         let too_few = check(Change::Leave(NodeId(2)));
         assert_eq!(too_few.kind(), Kind::ChangeRefused);
         assert!(shown(&too_few)["detail"].as_str().unwrap().contains("2 members would remain"), "{too_few:?}");
         assert_eq!(check(Change::Leave(NodeId(9))).kind(), Kind::NoSuchMember);
-        let alive = refused(&ChangeError::Alive { name: "n2".into() }, view.topology());
+        let alive = change_problem(&ChangeError::Alive { name: "n2".into() }, view.topology());
         assert_eq!(alive.kind(), Kind::ChangeRefused);
         assert!(shown(&alive)["detail"].as_str().unwrap().starts_with("n2 is not down"), "{alive:?}");
-        assert_eq!(refused(&ChangeError::NotServing, view.topology()).kind(), Kind::NotReady);
+        assert_eq!(change_problem(&ChangeError::NotServing, view.topology()).kind(), Kind::NotReady);
         let named = with_names(format!("nodes {} and {}", NodeId(1), NodeId(3)), view.topology());
         assert_eq!(named, "nodes n1 and n3");
     }

@@ -1,4 +1,8 @@
-//! `/v1/buckets`: the properties of buckets, and what they hold.
+//! `/v1/buckets`: lists the buckets with their usage, and reads and changes their properties.
+//!
+//! A bucket needs no creation. One whose properties were never set uses the cluster's defaults. The service decides
+//! whether a change is allowed, and has the voters record it in the catalogue. This file translates between HTTP and
+//! the service. Its [`failed`] also provides the error responses for indexes, conversions, defaults and access tokens.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,27 +34,34 @@ use crate::routes::kv::siblings::rfc3339;
 use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 
-/// `GET /v1/buckets`: all buckets that hold data or whose properties were set, by name. An access token shows only its own.
+/// `GET /v1/buckets`: all buckets that hold data or whose properties were set, by name. A client sees only the buckets
+/// that its access token covers.
 pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let service = state.service();
-    let counted = service.usage().of_cluster().await.ok_or_else(|| state.not_ready())?;
-    let as_of = rfc3339(service.wall_us().saturating_sub(counted.age.as_micros() as u64));
-    let properties: Vec<Arc<Bucket>> = counted.buckets.keys().map(|name| service.bucket(name)).collect();
-    let (client, view, mut known) = (Client::of(&parts.extensions), state.view()?, BTreeMap::new());
-    let mut regions_of = |name: &str| {
+
+    let usage = service.usage().of_cluster().await.ok_or_else(|| state.not_ready())?;
+    let as_of = rfc3339(service.wall_us().saturating_sub(usage.age.as_micros() as u64));
+    let all_properties: Vec<Arc<Bucket>> = usage.buckets.keys().map(|name| service.bucket(name)).collect();
+    let client = Client::of(&parts.extensions);
+    let view = state.view()?;
+
+    // Buckets with the same N are in the same regions, so the regions are computed once for each N.
+    let mut regions_by_n = BTreeMap::new();
+    let mut buckets = Vec::new();
+    for ((name, bucket_usage), properties) in usage.buckets.iter().zip(&all_properties) {
+        if !client.sees_bucket(name) || Conversion::is_staging_bucket(name) {
+            continue;
+        }
+
         let quorums = service.buckets().quorums(&view, name);
-        let regions = known.entry(quorums.n).or_insert_with(|| quorums.regions(&view));
-        regions.iter().map(ToString::to_string).collect()
-    };
-    let is_shown = |name: &str| client.sees_bucket(name) && !Conversion::is_staging_bucket(name);
-    let listed = counted.buckets.iter().zip(&properties).filter(|((name, _), _)| is_shown(name));
-    let buckets =
-        listed.map(|((name, &BucketUsage { keys, bytes, tombstones, siblings, .. }), properties)| ListedBucket {
+        let regions = regions_by_n.entry(quorums.n).or_insert_with(|| quorums.regions(&view));
+        let &BucketUsage { keys, bytes, tombstones, siblings, .. } = bucket_usage;
+        buckets.push(ListedBucket {
             name: name.clone(),
             properties: &**properties,
             own: own_fields(properties),
-            regions: regions_of(name),
+            regions: regions.iter().map(ToString::to_string).collect(),
             lost: service.is_lost(name),
             keys,
             bytes,
@@ -59,10 +70,12 @@ pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
             siblings,
             as_of: as_of.clone(),
         });
-    let (buckets, defaults) = (buckets.collect(), service.buckets().defaults());
+    }
+    let defaults = service.buckets().defaults();
 
-    // Each partition is counted on one replica, which misses the keys that it has yet to get.
-    let incomplete = counted.is_incomplete || service.overview().was_replica_behind(&view, counted.age).await;
+    // Each partition is counted on only one of its replicas, so the counts are too low if that replica was behind.
+    let incomplete = usage.is_incomplete || service.overview().was_replica_behind(&view, usage.age).await;
+
     let compatibility = match service.compatibility() {
         Some(Compatibility::Release4) => Some("0.4.0".into()),
         Some(Compatibility::Current) | None => None,
@@ -70,7 +83,7 @@ pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Ok(json(&BucketList { buckets, defaults: &*defaults, compatibility, incomplete }))
 }
 
-/// The properties of a bucket that do not follow the defaults, of those that can.
+/// N, R, W and `strict` follow the cluster's defaults unless the bucket sets them. Returns those that it sets.
 fn own_fields(bucket: &Bucket) -> Vec<String> {
     let BucketState { has_own_n, has_own_levels, has_own_strict, .. } = bucket.state;
     let fields = [("n", has_own_n), ("r", has_own_levels), ("w", has_own_levels), ("strict", has_own_strict)];
@@ -79,33 +92,39 @@ fn own_fields(bucket: &Bucket) -> Vec<String> {
 
 /// `GET /v1/buckets/{bucket}`: the properties of a bucket, or the defaults if they were never set.
 pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerResult {
-    let name = bucket_name(parts, rest)?;
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
+    let name = path::bucket(rest)?;
     Ok(json(&*state.service().bucket(&name)))
 }
 
 /// `PUT /v1/buckets/{bucket}`: changes the properties that are in the body.
 pub(crate) async fn set(Call { state, parts, incoming, rest, .. }: Call<'_>) -> HandlerResult {
-    let (name, space) = changed_bucket(parts, rest)?;
+    let (name, space) = parse_change_uri(parts, rest)?;
     let fields = fields(&json_body::read(state, parts, incoming).await?)?;
 
-    // No input is known to cause a panic, so the simulator needs this one to test the response.
+    // The simulator tests the response to a handler that panics. No real input is known to cause a panic.
     assert!(!mutant("panics in a bucket change"));
 
-    Ok(properties(&change(state, &name, BucketRequest::Set(fields), space).await?))
+    let changed = change_bucket(state, &name, BucketRequest::Set(fields), space).await?;
+    Ok(properties_response(&changed))
 }
 
 /// `DELETE /v1/buckets/{bucket}`: sets the properties back to the defaults. The data stays.
 pub(crate) async fn reset(Call { state, parts, rest, .. }: Call<'_>) -> HandlerResult {
-    let (name, space) = changed_bucket(parts, rest)?;
-    let mut response = properties(&change(state, &name, BucketRequest::Reset, space).await?);
+    let (name, space) = parse_change_uri(parts, rest)?;
+    let changed = change_bucket(state, &name, BucketRequest::Reset, space).await?;
+    let mut response = properties_response(&changed);
 
+    // The client may have meant to delete the keys too, so it gets a warning if there are any.
     if state.service().shows_keys(&name).await {
-        Mistake::KeysRemain.check(&state.service().bucket(&name))?.add_to(response.headers_mut());
+        let warning = Mistake::KeysRemain.check(&state.service().bucket(&name))?;
+        warning.add_to(response.headers_mut());
     }
     Ok(response)
 }
 
-pub(super) async fn change(
+/// Carries out a change of a bucket's properties, and logs the definition of each index that the change drops.
+pub(super) async fn change_bucket(
     state: &HttpState,
     name: &str,
     request: BucketRequest,
@@ -118,29 +137,32 @@ pub(super) async fn change(
     Ok(changed)
 }
 
-fn properties(changed: &ChangedBucket) -> Response<Full<Bytes>> {
-    naming_dropped(json(&changed.after), changed)
+fn properties_response(changed: &ChangedBucket) -> Response<Full<Bytes>> {
+    with_dropped_indexes(json(&changed.after), changed)
 }
 
-/// Names the dropped indexes in a header. The body has no room for them, because programs send it back as properties.
-pub(super) fn naming_dropped(mut response: Response<Full<Bytes>>, changed: &ChangedBucket) -> Response<Full<Bytes>> {
+/// Adds a header that names the indexes that the change has dropped, if any. They cannot be in the body, because
+/// programs send the body back as properties.
+pub(super) fn with_dropped_indexes(
+    mut response: Response<Full<Bytes>>,
+    changed: &ChangedBucket,
+) -> Response<Full<Bytes>> {
     let names = Vec::from_iter(changed.dropped_indexes()).join(", ");
-    if let Some(names) = HeaderValue::from_bytes(names.as_bytes()).ok().filter(|names| !names.is_empty()) {
+    if !names.is_empty()
+        && let Ok(names) = HeaderValue::from_bytes(names.as_bytes())
+    {
         response.headers_mut().insert(DROPPED_HEADER, names);
     }
     response
 }
 
-fn bucket_name(parts: &Parts, rest: &str) -> Result<String, Problem> {
-    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    path::bucket(rest)
-}
-
-fn changed_bucket(parts: &Parts, rest: &str) -> Result<(String, SpaceCheck), Problem> {
+/// Reads the bucket's name and the flag `ignore_space` from the URI of a PUT or DELETE.
+fn parse_change_uri(parts: &Parts, rest: &str) -> Result<(String, SpaceCheck), Problem> {
     let query = Query::parse(parts.uri.query(), &SupportedParams { values: &[], flags: &[IGNORE_SPACE] })?;
     Ok((path::bucket(rest)?, space_check(&query)))
 }
 
+/// Parses the body of a PUT into a JSON object. The service validates the fields.
 pub(crate) fn fields(body: &[u8]) -> Result<Map<String, Value>, Problem> {
     let allowed = format!("a JSON object with any of the fields {}", Bucket::FIELDS.join(", "));
     json_body::parse(body, &allowed)
@@ -148,12 +170,15 @@ pub(crate) fn fields(body: &[u8]) -> Result<Map<String, Value>, Problem> {
 
 /// A 400 that lists every invalid field. No property was changed.
 pub(crate) fn refused(errors: &[FieldError]) -> Problem {
-    let all: Vec<String> = errors.iter().map(ToString::to_string).collect();
+    let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
     let names: Vec<&str> = errors.iter().map(|error| error.field.as_str()).collect();
-    let value = errors.first().map_or("", |error| &error.value);
-    Problem::new(Kind::BadParameter, all.join("; ")).naming(&names.join(", "), value).member("errors", &errors)
+    let first_value = errors.first().map_or("", |error| &error.value);
+
+    let problem = Problem::new(Kind::BadParameter, messages.join("; "));
+    problem.naming(&names.join(", "), first_value).member("errors", &errors)
 }
 
+/// The error response for a failed change of the catalogue. It also says whether the change may have taken effect.
 pub(crate) fn failed(error: &BucketError) -> Problem {
     let kind = match error {
         BucketError::Refused(errors) => return refused(errors),

@@ -1,4 +1,11 @@
-//! The bodies of requests for a change, and the change that each stands for.
+//! The JSON bodies of the requests that change the membership, such as `POST /v1/admin/leave`.
+//!
+//! Each body implements [`ChangeBody`], which validates it and translates it into a topology [`Change`]. The shared
+//! handler in `admin.rs` then plans or requests that change. Operators identify members by name or id, and [`Members`]
+//! looks them up.
+//!
+//! A *lost* member is one that has been removed while it was down. It stays in the topology until its partitions have
+//! moved to other members.
 
 use rondo_config::is_name;
 use rondo_ring::regions::{full_zone, zone_within};
@@ -10,6 +17,9 @@ use serde::de::DeserializeOwned;
 
 use crate::problem::{Kind, Problem};
 
+/// An error response quotes at most this many characters of an unknown name.
+const QUOTED_CHARS_MAX: usize = 100;
+
 /// A change, and the member that it is about.
 pub(super) type MemberChange<'a> = (&'a TopologyMember, Change);
 
@@ -17,7 +27,7 @@ pub(super) type MemberChange<'a> = (&'a TopologyMember, Change);
 pub(crate) trait ChangeBody: DeserializeOwned {
     /// The last part of the path.
     const COMMAND: &'static str;
-    /// What the body can be, for the response to an invalid one.
+    /// Examples of a valid body, which the response to an invalid body shows.
     const ALLOWED: &'static str;
 
     /// Returns the requested change. Refuses members that do not exist, and values that are out of range.
@@ -28,17 +38,28 @@ pub(crate) trait ChangeBody: DeserializeOwned {
 pub(crate) struct Members<'a>(pub(super) &'a View);
 
 impl<'a> Members<'a> {
-    /// Finds a member by its name or id. A lost member has the name of the member that replaces it, which comes first.
+    /// Finds a member by its name or id.
     fn find(&self, given: &str) -> Option<&'a TopologyMember> {
         let id = given.parse::<NodeId>().ok();
         let members = self.0.topology().members().iter();
         let matching = members.filter(|member| member.name == given || Some(member.id) == id);
+
+        // A lost member can have the same name as its replacement. Prefer a member that is not lost, and then a match
+        // by name to a match by id.
         matching.min_by_key(|member| (member.role == Role::Lost, member.name != given))
     }
 
-    /// Finds the member that a field names.
+    /// Finds the member with the name or id `given`. `field` is the JSON field that has this value, for the error.
     pub(super) fn named(&self, field: &str, given: &str) -> Result<&'a TopologyMember, Problem> {
-        self.find(given).ok_or_else(|| self.unknown(field, given, "no member has this name or id"))
+        self.find(given).ok_or_else(|| self.no_such_member(field, given, "no member has this name or id"))
+    }
+
+    /// Finds the member that the optional field `node` names. Without the field, it returns this node.
+    pub(super) fn named_or_this(&self, node: Option<&str>) -> Result<&'a TopologyMember, Problem> {
+        match node {
+            Some(given) => self.named("node", given),
+            None => self.this(),
+        }
     }
 
     /// Like [`named`](Self::named). If no member has the name but a region has, returns all its members.
@@ -56,18 +77,21 @@ impl<'a> Members<'a> {
         self.0.topology().member(self.0.this()).ok_or_else(missing)
     }
 
-    fn unknown(&self, field: &str, given: &str, why: &str) -> Problem {
-        let given: String = given.chars().take(100).collect();
+    /// A 404 that quotes the unknown name and lists the members.
+    fn no_such_member(&self, field: &str, given: &str, why: &str) -> Problem {
+        let given: String = given.chars().take(QUOTED_CHARS_MAX).collect();
+
         let members = self.0.topology().members().iter().filter(|member| member.role != Role::Lost);
         let mut names: Vec<&str> = members.map(|member| member.name.as_str()).collect();
         names.sort_unstable();
         let names = names.join(", ");
+
         let problem = Problem::new(Kind::NoSuchMember, format!("{field}: {given:?}: {why}; members: {names}"));
         problem.naming(field, &given).allowing(names)
     }
 }
 
-/// A member hands over what it owns, and leaves.
+/// A member transfers its partitions to the others, and leaves the cluster.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "LeaveWanted", extend("example" = {"node": "n2"}))]
@@ -82,12 +106,12 @@ impl ChangeBody for Leave {
     const ALLOWED: &'static str = r#"{} for this node, or {"node":"n2"}"#;
 
     fn change<'a>(&self, members: &Members<'a>) -> Result<MemberChange<'a>, Problem> {
-        let member = self.node.as_ref().map_or_else(|| members.this(), |node| members.named("node", node))?;
+        let member = members.named_or_this(self.node.as_deref())?;
         Ok((member, Change::Leave(member.id)))
     }
 }
 
-/// A member that leaves stays after all.
+/// Cancels the departure of a member that is leaving.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "StayWanted", extend("example" = {"node": "n2"}))]
@@ -107,7 +131,7 @@ impl ChangeBody for Stay {
     }
 }
 
-/// A member that is down is given up with its data.
+/// Removes a member that is down, and gives up its data.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "RemoveWanted", extend("example" = {"node": "n2"}))]
@@ -127,7 +151,7 @@ impl ChangeBody for Remove {
     }
 }
 
-/// A member that is down is given up, because another one has joined in its place.
+/// Removes a member that is down, after another one has joined to replace it.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "ReplaceWanted", extend("example" = {"old": "n2", "new": "n4"}))]
@@ -144,26 +168,27 @@ impl ChangeBody for Replace {
     const COMMAND: &'static str = "replace";
     const ALLOWED: &'static str = r#"{"old":"n2","new":"n4"}"#;
 
-    /// The new member has its share already, so only the old one has to go.
+    /// The new member has already joined and has its share of the partitions, so the change only removes the old one.
     fn change<'a>(&self, members: &Members<'a>) -> Result<MemberChange<'a>, Problem> {
         let old = members.named("old", &self.old)?;
-        let joins = || {
+
+        let Some(new) = members.find(&self.new).filter(|new| new.role != Role::Lost) else {
             let name = &old.name;
             let why = format!(
                 "no member has this name or id. A node with an empty data directory joins automatically; if it is \
                  named {name}, it replaces the old {name} once that member is down"
             );
-            members.unknown("new", &self.new, &why)
+            return Err(members.no_such_member("new", &self.new, &why));
         };
-        let new = members.find(&self.new).filter(|new| new.role != Role::Lost).ok_or_else(joins)?;
         if new.id == old.id {
             return Err(Problem::parameter("new", &self.new, "a member other than the one being replaced"));
         }
+
         Ok((old, Change::Remove(old.id)))
     }
 }
 
-/// A member gets another weight.
+/// Changes the weight of a member.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "WeightWanted", extend("example" = {"node": "n2", "weight": 2}))]
@@ -185,7 +210,7 @@ impl ChangeBody for Weight {
     }
 }
 
-/// A member is in another zone.
+/// Changes the zone of a member.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "ZoneWanted", extend("example" = {"node": "n2", "zone": "b"}))]
@@ -207,7 +232,7 @@ impl ChangeBody for Zone {
     }
 }
 
-/// A node that may join.
+/// The node whose join is to be planned.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "JoinPlanned", extend("example" = {"node": "n4"}))]
@@ -215,10 +240,10 @@ pub(crate) struct Join {
     /// Name of the new node.
     #[schemars(pattern("^[A-Za-z0-9._-]{1,64}$"))]
     node: String,
-    /// Default: that of this node.
+    /// Default: the same as for this node.
     #[schemars(pattern("^[A-Za-z0-9._-]{1,64}$"))]
     zone: Option<String>,
-    /// Default: that of this node.
+    /// Default: the same as for this node.
     #[schemars(pattern("^[A-Za-z0-9._-]{1,64}$"))]
     region: Option<String>,
     #[schemars(range(min = 1, max = 1000), extend("default" = 1))]
@@ -228,25 +253,40 @@ pub(crate) struct Join {
 impl Join {
     pub(super) const ALLOWED: &'static str = r#"{"node":"n4"}, or {"node":"n4","zone":"b","weight":2}"#;
 
-    /// The member that it would be. Its id is made up.
+    /// The member that the node would become. Its id is made up, because the node does not exist yet.
     pub(super) fn member(&self, members: &Members<'_>) -> Result<TopologyMember, Problem> {
         let this = members.this()?;
-        let region = self.region.as_deref().or(this.region()).map(|name| checked_name("region", name)).transpose()?;
-        let zone = checked_name("zone", self.zone.as_deref().unwrap_or(zone_within(&this.zone)))?;
-        let zone = full_zone(region.as_deref(), &zone);
-        let (name, weight) = (checked_name("node", &self.node)?, checked_weight(self.weight.unwrap_or(1))?);
-        Ok(TopologyMember { id: NodeId(u128::MAX), name, zone, weight, role: Role::Normal })
+
+        let region = match self.region.as_deref().or(this.region()) {
+            Some(region) => Some(checked_name("region", region)?),
+            None => None,
+        };
+        let zone = self.zone.as_deref().unwrap_or(zone_within(&this.zone));
+        let zone = checked_name("zone", zone)?;
+
+        Ok(TopologyMember {
+            id: NodeId(u128::MAX),
+            name: checked_name("node", &self.node)?,
+            zone: full_zone(region.as_deref(), &zone),
+            weight: checked_weight(self.weight.unwrap_or(1))?,
+            role: Role::Normal,
+        })
     }
 }
 
 fn checked_weight(weight: u32) -> Result<u32, Problem> {
-    let refused = || Problem::parameter("weight", &weight.to_string(), format!("1 to {}", Member::WEIGHT_MAX));
-    Some(weight).filter(|weight| (1..=Member::WEIGHT_MAX).contains(weight)).ok_or_else(refused)
+    if !(1..=Member::WEIGHT_MAX).contains(&weight) {
+        return Err(Problem::parameter("weight", &weight.to_string(), format!("1 to {}", Member::WEIGHT_MAX)));
+    }
+    Ok(weight)
 }
 
+/// Validates the name of a node, zone or region. `field` is the JSON field that has the name, for the error.
 pub(super) fn checked_name(field: &str, name: &str) -> Result<String, Problem> {
-    let refused = || Problem::parameter(field, name, "1 to 64 bytes of A-Z a-z 0-9 . _ -");
-    is_name(name).then(|| name.to_owned()).ok_or_else(refused)
+    if !is_name(name) {
+        return Err(Problem::parameter(field, name, "1 to 64 bytes of A-Z a-z 0-9 . _ -"));
+    }
+    Ok(name.to_owned())
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
-//! What all requests that change the members have in common: `?plan=true`, a JSON body, and a sender.
+//! Reads the parts that most `POST /v1/admin/…` requests have in common.
+//!
+//! Their handlers begin with [`Command::read`], which returns the JSON body, the flag `?plan=true` (a dry run), and a
+//! description of the sender for the cluster's event history.
 
 use std::sync::Arc;
 
@@ -16,15 +19,15 @@ use crate::request::query::{Query, SupportedParams};
 use crate::state::HttpState;
 
 const PARAMS: SupportedParams = SupportedParams { values: &[], flags: &["plan"] };
-/// The flag that starts a move although its data does not fit.
+/// The flag that starts moving data even if the forecast says that it will not fit on the disks.
 pub(super) const IGNORE_SPACE: &str = "ignore_space";
 const MOVE_PARAMS: SupportedParams = SupportedParams { values: &[], flags: &["plan", IGNORE_SPACE] };
-/// The header that names who requests a change.
+/// The header in which a client can name the person or program that requests a change.
 const BY: HeaderName = HeaderName::from_static("rondo-by");
 /// Maximum length of `Rondo-By`, in characters.
 const BY_CHARS_MAX: usize = 100;
 
-/// A request to change the members.
+/// An administrative request with a body of type `B`.
 pub(super) struct Command<B> {
     pub(super) body: B,
     /// Whether the request only asks what would happen.
@@ -34,17 +37,18 @@ pub(super) struct Command<B> {
 }
 
 impl<B: DeserializeOwned> Command<B> {
-    /// `allowed`: what the body can be, for the response to an invalid one.
+    /// Reads the request. `allowed` has examples of a valid body, which the response to an invalid body shows.
     pub(super) async fn read(
         state: &HttpState,
         parts: &Parts,
         incoming: &mut RequestBody,
         allowed: &str,
     ) -> Result<Self, Problem> {
-        Self::read_with(&Query::parse(parts.uri.query(), &PARAMS)?, state, parts, incoming, allowed).await
+        let query = Query::parse(parts.uri.query(), &PARAMS)?;
+        Self::read_with(&query, state, parts, incoming, allowed).await
     }
 
-    /// Like [`read`](Self::read), for a command that moves data.
+    /// Like [`read`](Self::read), for a command that moves data and therefore accepts [`IGNORE_SPACE`] too.
     pub(super) async fn read_move(
         state: &HttpState,
         parts: &Parts,
@@ -52,7 +56,8 @@ impl<B: DeserializeOwned> Command<B> {
         allowed: &str,
     ) -> Result<(Self, SpaceCheck), Problem> {
         let query = Query::parse(parts.uri.query(), &MOVE_PARAMS)?;
-        Ok((Self::read_with(&query, state, parts, incoming, allowed).await?, space_check(&query)))
+        let command = Self::read_with(&query, state, parts, incoming, allowed).await?;
+        Ok((command, space_check(&query)))
     }
 
     async fn read_with(
@@ -63,39 +68,69 @@ impl<B: DeserializeOwned> Command<B> {
         allowed: &str,
     ) -> Result<Self, Problem> {
         let is_plan = query.get("plan").is_some();
-        let by = sender(&parts.headers, parts.extensions.get::<Arc<AuditedRequest>>().map(|audited| &**audited))?;
-        let body = json_body::parse_or_empty(&json_body::read(state, parts, incoming).await?, allowed)?;
+
+        let audited = parts.extensions.get::<Arc<AuditedRequest>>().map(Arc::as_ref);
+        let by = sender(&parts.headers, audited)?;
+
+        let bytes = json_body::read(state, parts, incoming).await?;
+        let body = json_body::parse_or_empty(&bytes, allowed)?;
         Ok(Self { body, is_plan, by })
     }
 }
 
+/// Whether the request is to be refused if the data that it moves would not fit.
 pub(super) fn space_check(query: &Query<'_>) -> SpaceCheck {
     if query.has(IGNORE_SPACE) { SpaceCheck::Ignore } else { SpaceCheck::Enforce }
 }
 
-/// Who sent the request: the name of the access token, and what `Rondo-By` says. Without both, the client's address. Refuses other `Rondo-…` headers, because
-/// they would have no effect.
+/// Describes who sent the request, by `Rondo-By` and the name of the access token. If the request has neither, the
+/// description is the client's address.
 fn sender(headers: &HeaderMap, request: Option<&AuditedRequest>) -> Result<String, Problem> {
-    let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
-    let mut ours = headers.iter().filter(|(name, _)| name.as_str().starts_with("rondo-"));
-    if let Some((name, value)) = ours.find(|(name, _)| *name != BY) {
-        return Err(Problem::parameter(&title(name), &text(value), "no Rondo-… header except Rondo-By"));
-    }
-    let mut given = headers.get_all(BY).iter().map(text).filter(|by| !by.is_empty());
-    let refused = |by: &str, allowed: &str| Err(Problem::parameter("Rondo-By", by, allowed));
-    match (given.next(), given.next()) {
-        (_, Some(second)) => refused(&second, "a single header with this name"),
-        (Some(by), _) if !is_name(&by) => refused(&by, "1 to 100 characters of UTF-8, no control characters"),
-        (by, _) => Ok(match (by, request.and_then(AuditedRequest::sender)) {
-            (Some(by), Some(token)) => format!("{by} with the token {}", token.name),
-            (Some(by), None) => by,
-            (None, _) => request.map_or_else(|| "unknown address".into(), AuditedRequest::by),
-        }),
-    }
+    refuse_other_rondo_headers(headers)?;
+    let by = read_by_header(headers)?;
+    let token = request.and_then(AuditedRequest::sender);
+
+    Ok(match (by, token) {
+        (Some(by), Some(token)) => format!("{by} with the token {}", token.name),
+        (Some(by), None) => by,
+        (None, _) => match request {
+            Some(request) => request.by(),
+            None => "unknown address".into(),
+        },
+    })
 }
 
-/// Whether a text is short, valid, and has no effect on a terminal that shows it.
-fn is_name(by: &str) -> bool {
+/// Any `Rondo-…` header other than `Rondo-By` would have no effect here, and none may be silently ignored (Y2).
+fn refuse_other_rondo_headers(headers: &HeaderMap) -> Result<(), Problem> {
+    for (name, value) in headers {
+        if name.as_str().starts_with("rondo-") && name != BY {
+            return Err(Problem::parameter(&title(name), &header_text(value), "no Rondo-… header except Rondo-By"));
+        }
+    }
+    Ok(())
+}
+
+/// Reads and validates `Rondo-By`. An empty header counts as absent.
+fn read_by_header(headers: &HeaderMap) -> Result<Option<String>, Problem> {
+    let mut values = headers.get_all(BY).iter().map(header_text).filter(|by| !by.is_empty());
+    let Some(by) = values.next() else { return Ok(None) };
+
+    if let Some(second) = values.next() {
+        return Err(Problem::parameter("Rondo-By", &second, "a single header with this name"));
+    }
+    if !is_valid_sender(&by) {
+        return Err(Problem::parameter("Rondo-By", &by, "1 to 100 characters of UTF-8, no control characters"));
+    }
+    Ok(Some(by))
+}
+
+/// The value of a header, in which invalid UTF-8 becomes the replacement character.
+fn header_text(value: &HeaderValue) -> String {
+    String::from_utf8_lossy(value.as_bytes()).into_owned()
+}
+
+/// Whether the text is short, was valid UTF-8, and has no effect on a terminal that shows it.
+fn is_valid_sender(by: &str) -> bool {
     by.chars().count() <= BY_CHARS_MAX && !by.contains(|c: char| c.is_control() || c == char::REPLACEMENT_CHARACTER)
 }
 

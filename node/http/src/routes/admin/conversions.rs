@@ -1,4 +1,8 @@
-//! `/v1/buckets/{bucket}/conversion`: gives a bucket with data another kind, or a linearizable one another N.
+//! `/v1/buckets/{bucket}/conversion`: plans, starts, shows and cancels the conversion of a bucket.
+//!
+//! A conversion changes properties that an ordinary update cannot change while the bucket has data: its `mode`, its
+//! `conflict` rule, or the N of a linearizable bucket. The cluster rewrites the keys in the background, and the bucket
+//! is closed to clients meanwhile.
 
 use std::sync::Arc;
 
@@ -16,40 +20,54 @@ use crate::router::json;
 use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 
+const BEGIN_PARAMS: SupportedParams = SupportedParams { values: &["after"], flags: &["plan", IGNORE_SPACE] };
+/// Describes a valid body, for the response to an invalid one.
 const ALLOWED: &str = r#"a JSON object with any of the fields mode, conflict and n, such as {"conflict":"merge"}"#;
 
-/// `GET /v1/buckets/{bucket}/conversion`: how far the conversion has come.
+/// `GET /v1/buckets/{bucket}/conversion`: the progress of the conversion.
 pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    Ok(json(&state.service().conversion_status(&bucket_name(state, rest)?)))
+    let name = bucket_name(state, rest)?;
+    Ok(json(&state.service().conversion_status(&name)))
 }
 
-/// `POST /v1/buckets/{bucket}/conversion`: begins a conversion. With `plan`, it only checks some keys.
+/// `POST /v1/buckets/{bucket}/conversion`: begins a conversion.
+///
+/// With `?plan=true` it changes nothing, and checks one page of keys. To check the next page, the client passes the
+/// plan's `next` as `after`.
 pub(crate) async fn begin(Call { state, parts, incoming, rest, .. }: Call<'_>) -> HandlerResult {
-    let query =
-        Query::parse(parts.uri.query(), &SupportedParams { values: &["after"], flags: &["plan", IGNORE_SPACE] })?;
+    let query = Query::parse(parts.uri.query(), &BEGIN_PARAMS)?;
     let name = bucket_name(state, rest)?;
     let fields = json_body::parse(&json_body::read(state, parts, incoming).await?, ALLOWED)?;
-    let (service, space, after) = (state.service(), space_check(&query), query.get("after"));
+
+    let service = state.service();
+    let space = space_check(&query);
+    let after = query.get("after");
 
     if query.has("plan") {
-        if let Some(after) = after {
-            Key::new(&name, after).map_err(|_| Problem::parameter("after", after, "the `next` of a plan"))?;
+        if let Some(after) = after
+            && Key::new(&name, after).is_err()
+        {
+            return Err(Problem::parameter("after", after, "the `next` of a plan"));
         }
         let plan = service.plan_conversion(&name, &fields, after.map(String::from), space).await;
         return Ok(json(&plan.map_err(|error| failed(&error))?));
     }
+
     if let Some(after) = after {
         return Err(Problem::parameter("after", after, "after only with plan: a conversion takes all keys"));
     }
-
     service.begin_conversion(&name, fields, space).await.map_err(|error| failed(&error))?;
+
     let mut response = json(&service.conversion_status(&name));
     *response.status_mut() = StatusCode::ACCEPTED;
     Ok(response)
 }
 
-/// `DELETE /v1/buckets/{bucket}/conversion`: opens the bucket before its conversion has ended.
+/// `DELETE /v1/buckets/{bucket}/conversion`: cancels a conversion, and reopens the bucket.
+///
+/// Once the bucket has its new kind, this needs `?accept_loss=true`, because the keys that have not been written back
+/// yet are lost.
 pub(crate) async fn cancel(Call { state, parts, rest, .. }: Call<'_>) -> HandlerResult {
     let query = Query::parse(parts.uri.query(), &SupportedParams { values: &[], flags: &["accept_loss"] })?;
     let name = bucket_name(state, rest)?;
@@ -60,6 +78,7 @@ pub(crate) async fn cancel(Call { state, parts, rest, .. }: Call<'_>) -> Handler
     Ok(json(&state.service().conversion_status(&name)))
 }
 
+/// Reads the bucket's name from `{bucket}/conversion`.
 fn bucket_name(state: &HttpState, rest: &str) -> Result<String, Problem> {
     let name = path::bucket(rest.split('/').next().unwrap_or_default())?;
     path::check_upgraded(state, &name)?;

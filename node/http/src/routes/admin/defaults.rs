@@ -1,7 +1,11 @@
-//! `/v1/admin/defaults` changes the default N, R, W, `strict` and `compatibility`.
-//! `/v1/admin/spread` chooses N, R and W for the regions.
+//! The routes that change the default properties, which apply to every bucket that does not set its own.
 //!
-//! The response says what the change does to each bucket. With `?plan=true` nothing changes.
+//! - `POST /v1/admin/defaults` sets the default N, R, W, `strict` and `compatibility`.
+//! - `POST /v1/admin/spread` is a shortcut for a cluster with several regions. It gives every region replica slots
+//!   (*places*), and sets N to their total and R and W to `local-quorum`.
+//!
+//! A new default N starts a *resize*, in which the buckets that follow the default gain or lose replicas. The response
+//! says what the change does to each bucket ([`effects`]). With `?plan=true` nothing changes.
 
 mod effects;
 
@@ -12,13 +16,13 @@ use rondo_coordinator::{ConsistencyLevel, Outcome};
 use rondo_ring::topology::{Change, Role};
 use rondo_ring::{Places, ReplicationFactor, Topology, TopologyMember, View};
 use rondo_server::health::is_serving;
-use rondo_server::{Proposal, Resize, Service, SpaceCheck};
+use rondo_server::{Defaults, Proposal, Resize, Service, SpaceCheck};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::buckets::failed;
 use super::command::Command;
-use super::{accepted, no_space, refused};
+use super::{accepted, change_problem, no_space};
 use crate::problem::{Kind, Problem};
 use crate::router::json;
 use crate::routes::{Call, HandlerResult};
@@ -27,8 +31,10 @@ use effects::Effects;
 
 /// How long a request waits for the voters to begin the resize.
 const BEGIN_MAX: Duration = Duration::from_secs(15);
+/// How often it checks whether they have.
 const BEGIN_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The body of a request that takes no fields.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NoFields {}
@@ -38,73 +44,103 @@ pub(crate) async fn set(Call { state, parts, incoming, .. }: Call<'_>) -> Handle
     let allowed = r#"{"n":3,"r":"quorum","w":"quorum","strict":true,"compatibility":"0.5.0"}, or a part of it"#;
     let (command, space) = Command::read_move(state, parts, incoming, allowed).await?;
     let places = state.view()?.topology().places().clone();
-    change(state, command, places, space).await
+    change_defaults(state, command, places, space).await
 }
 
-/// `POST /v1/admin/spread`: gives every region places, and makes all places and local quorums the defaults.
+/// `POST /v1/admin/spread`: gives every region replica slots. By default, a bucket then uses all of them, and local
+/// quorums.
 pub(crate) async fn spread(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     let (Command { body: NoFields {}, is_plan, by }, space) = Command::read_move(state, parts, incoming, "{}").await?;
+
     let places = state.view()?.topology().places_everywhere();
     if places.iter().len() < 2 {
         let detail = "the cluster has no second region: start that region's nodes with `--region NAME` first";
         return Err(Problem::new(Kind::ChangeRefused, detail));
     }
-    let local = json!(ConsistencyLevel::LocalQuorum);
-    let body = Map::from_iter([("n".into(), places.total().into()), ("r".into(), local.clone()), ("w".into(), local)]);
-    change(state, Command { body, is_plan, by }, places, space).await
+
+    let mut body = Map::new();
+    body.insert("n".into(), places.total().into());
+    body.insert("r".into(), json!(ConsistencyLevel::LocalQuorum));
+    body.insert("w".into(), json!(ConsistencyLevel::LocalQuorum));
+    change_defaults(state, Command { body, is_plan, by }, places, space).await
 }
 
-/// The resize begins before the places change. Otherwise three copies that are in three regions would first gather in one.
-async fn change(
+/// Plans a change of the defaults to the fields in `command`, and of the replica slots to `places`. Carries it out
+/// unless the command asks only for the plan.
+async fn change_defaults(
     state: &HttpState,
     command: Command<Map<String, Value>>,
     places: Places,
     space: SpaceCheck,
 ) -> HandlerResult {
-    let (service, view) = (state.service(), state.view()?);
+    let service = state.service();
+    let view = state.view()?;
+
     let defaults = service.plan_defaults(&command.body).map_err(|error| failed(&error))?;
-    let has_other_places = places != *view.topology().places();
-    if has_other_places {
+    let changes_places = places != *view.topology().places();
+    if changes_places {
         check_places(&view, &places)?;
     }
-    let counted = service.usage().of_cluster().await.ok_or_else(|| state.not_ready())?;
-    let buckets = counted.buckets.iter().map(|(name, usage)| (name.as_str(), service.bucket(name), usage.bytes));
-    let before = service.buckets().chosen();
-    let mut planned =
-        Effects { topology: view.topology(), before: &before, after: &defaults, places: &places }.of(buckets);
-    planned.warnings.extend(absent(&view).filter(|_| defaults.bucket().n != before.bucket().n));
-    planned.warnings.extend(
-        counted.is_incomplete.then(|| {
-            "Some members have not reported their key counts, so this list of buckets may be incomplete.".into()
-        }),
-    );
+    let mut plan = describe_change(state, &view, &defaults, &places).await?;
 
-    let changes = Vec::from_iter(has_other_places.then(|| Change::Regions(places.clone())));
-    let resize = Some(Resize::Defaults(defaults.clone()));
-    if let Err(does_not_fit) = service.admin().check_space(Proposal { changes, resize }).await {
+    let mut proposal = Proposal { changes: Vec::new(), resize: Some(Resize::Defaults(defaults.clone())) };
+    if changes_places {
+        proposal.changes.push(Change::Regions(places.clone()));
+    }
+    if let Err(does_not_fit) = service.admin().check_space(proposal).await {
         if !command.is_plan && space == SpaceCheck::Enforce {
             return Err(no_space(&does_not_fit));
         }
-        planned.warnings.push(format!("The move will stall, because {does_not_fit}."));
+        plan.warnings.push(format!("The move will stall, because {does_not_fit}."));
     }
 
     if command.is_plan {
-        return Ok(json(&planned));
+        return Ok(json(&plan));
     }
+
+    // The resize must begin before the replica slots change. Otherwise three copies that are in three regions would
+    // first gather in one region.
     let n = service.set_defaults(command.body).await.map_err(|error| failed(&error))?.bucket().n;
-    tokio::time::timeout(BEGIN_MAX, resize_is_begun(service, n)).await.map_err(|_| {
+    if tokio::time::timeout(BEGIN_MAX, wait_until_resize_begins(service, n)).await.is_err() {
         let detail = "the defaults have changed, but the voters have not started resizing the buckets: `rondo \
              status` shows what they need. Fix that, then retry";
-        Problem::new(Kind::TimedOut, detail).outcome(Outcome::Unknown)
-    })?;
-    if has_other_places {
-        // The check above has covered both steps.
-        let requested = service.admin().request_change(Change::Regions(places), command.by, SpaceCheck::Ignore).await;
-        requested.map_err(|error| refused(&error, view.topology()))?;
+        return Err(Problem::new(Kind::TimedOut, detail).outcome(Outcome::Unknown));
     }
-    Ok(accepted(&DefaultsChange { changed: true, ..planned }))
+
+    if changes_places {
+        // The space check above has covered both the resize and this change.
+        let requested = service.admin().request_change(Change::Regions(places), command.by, SpaceCheck::Ignore).await;
+        requested.map_err(|error| change_problem(&error, view.topology()))?;
+    }
+    Ok(accepted(&DefaultsChange { changed: true, ..plan }))
 }
 
+/// Describes what the new defaults and replica slots would do to each bucket, with warnings for the operator.
+async fn describe_change(
+    state: &HttpState,
+    view: &View,
+    after: &Defaults,
+    places: &Places,
+) -> Result<DefaultsChange, Problem> {
+    let service = state.service();
+    let usage = service.usage().of_cluster().await.ok_or_else(|| state.not_ready())?;
+    let before = service.buckets().chosen();
+
+    let buckets = usage.buckets.iter().map(|(name, usage)| (name.as_str(), service.bucket(name), usage.bytes));
+    let effects = Effects { topology: view.topology(), before: &before, after, places };
+    let mut plan = effects.describe(buckets);
+
+    if after.bucket().n != before.bucket().n {
+        plan.warnings.extend(down_members_warning(view));
+    }
+    if usage.is_incomplete {
+        let warning = "Some members have not reported their key counts, so this list of buckets may be incomplete.";
+        plan.warnings.push(warning.into());
+    }
+    Ok(plan)
+}
+
+/// Refuses new replica slots while partitions are moving, or while members that the change depends on are down.
 fn check_places(view: &View, places: &Places) -> Result<(), Problem> {
     let topology = view.topology();
     if topology.is_changing() {
@@ -112,24 +148,34 @@ fn check_places(view: &View, places: &Places) -> Result<(), Problem> {
                       `rondo transfers --wait`";
         return Err(Problem::new(Kind::ChangeRefused, detail));
     }
-    let down = down(view).map(|member| member.id).collect();
-    topology.check_reach(places, &down).map_err(|error| refused(&error.into(), topology))
+
+    let down = down_members(view).map(|member| member.id).collect();
+    topology.check_reach(places, &down).map_err(|error| change_problem(&error.into(), topology))
 }
 
-/// Returns once the topology shows the resize, or other moves that it follows without a pause. So a client that then waits
-/// until nothing moves has waited for the resize.
-async fn resize_is_begun(service: &Service, n: ReplicationFactor) {
-    let shows = |view: &View| service.replication(view, Topology::DEFAULTS).after == n || view.topology().is_changing();
-    while !service.view().is_some_and(|view| shows(&view)) {
+/// Waits until the topology shows the resize to `n`, or shows other moves, which the resize follows without a pause.
+/// A client that gets the response and then waits until nothing moves has therefore waited for the resize too.
+async fn wait_until_resize_begins(service: &Service, n: ReplicationFactor) {
+    let has_begun = |view: &View| {
+        let shows_resize = service.replication(view, Topology::DEFAULTS).after == n;
+        shows_resize || view.topology().is_changing()
+    };
+
+    while !service.view().is_some_and(|view| has_begun(&view)) {
         tokio::time::sleep(BEGIN_INTERVAL).await;
     }
 }
 
-fn down(view: &View) -> impl Iterator<Item = &TopologyMember> {
+/// The members that do not serve requests, except those that the cluster has already given up as lost.
+fn down_members(view: &View) -> impl Iterator<Item = &TopologyMember> {
     view.topology().members().iter().filter(move |member| member.role != Role::Lost && !is_serving(view, member.id))
 }
 
-fn absent(view: &View) -> Option<String> {
-    let names = Vec::from_iter(down(view).map(|member| member.name.as_str())).join(", ");
-    (!names.is_empty()).then(|| format!("The resize cannot finish while members are down: {names}."))
+fn down_members_warning(view: &View) -> Option<String> {
+    let names: Vec<&str> = down_members(view).map(|member| member.name.as_str()).collect();
+    let names = names.join(", ");
+    if names.is_empty() {
+        return None;
+    }
+    Some(format!("The resize cannot finish while members are down: {names}."))
 }

@@ -1,5 +1,14 @@
-//! `/v1/admin/drain`: a member tells clients to go elsewhere, so that it can be stopped without a failed request. It keeps
-//! its data, and goes on serving.
+//! `POST /v1/admin/drain`: prepares a member to be stopped without failing any request.
+//!
+//! A drained member tells clients to use other nodes, but keeps its data and continues to serve. It also performs a
+//! handover, in which it copies to other replicas the writes that only it may have. The request can be sent to any
+//! node, and has three forms:
+//!
+//! - A plain drain takes effect even if the member must not stop yet. The response then gives the reason to wait.
+//! - With `if_safe`, the request is refused unless the member may stop now.
+//! - With `undo`, the member takes clients again.
+//!
+//! With `?plan=true` the request is only checked.
 
 use http::StatusCode;
 use rondo_api::nodes::Nodes;
@@ -16,57 +25,88 @@ use crate::problem::{Kind, Problem};
 use crate::router::json;
 use crate::routes::{Call, HandlerResult};
 
-/// What the body can be.
+/// Examples of a valid body, which the response to an invalid body shows.
 const ALLOWED: &str = r#"{} for this node, {"node":"n2"}, {"node":"n2","if_safe":true}, or {"node":"n2","undo":true}"#;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct DrainWanted {
-    /// Name or id. Default: the node that is asked.
+    /// Name or id. Default: the node that receives the request.
     node: Option<String>,
     /// True if the member takes clients again.
     #[serde(default)]
     undo: bool,
-    /// True to drain the member only if it may stop now. Otherwise the response is a 409 that says what it has to wait for.
+    /// True to drain the member only if it may stop now. Otherwise the response is a 409 that says what it has to wait
+    /// for.
     #[serde(default)]
     if_safe: bool,
+}
+
+/// The form of a drain request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum DrainMode {
+    Plain,
+    IfSafe,
+    Undo,
+}
+
+impl DrainWanted {
+    fn mode(&self) -> DrainMode {
+        if self.undo {
+            DrainMode::Undo
+        } else if self.if_safe {
+            DrainMode::IfSafe
+        } else {
+            DrainMode::Plain
+        }
+    }
 }
 
 /// `POST /v1/admin/drain`
 pub(crate) async fn drain(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     let Command { body, is_plan, by } = Command::<DrainWanted>::read(state, parts, incoming, ALLOWED).await?;
-    let (view, service) = (state.view()?, state.service());
-    let members = Members(&view);
-    let member = body.node.as_ref().map_or_else(|| members.this(), |node| members.named("node", node))?;
-    let nodes = service.overview().nodes(&Client::ANYONE).await.ok_or_else(|| state.not_ready())?;
-    let (name, drained) = (&member.name, !body.undo);
-    let others_ready = others_ready(&nodes, &service.observer().members(&view), name);
-    let refusal = |reason| Problem::new(Kind::ChangeRefused, format!("{name} must not stop yet: {reason}"));
+    let mode = body.mode();
+    let drained = mode != DrainMode::Undo;
 
-    let mut copies = None;
-    if drained && body.if_safe && is_plan {
-        service.may_stop(member.id).await.map_err(refusal)?;
-    } else if drained && body.if_safe {
-        copies = Some(service.drain_if_safe(member.id, &by).await.map_err(refusal)?);
-    } else if drained && others_ready.is_empty() {
-        return Err(Problem::new(Kind::ChangeRefused, format!("{name} is the last member that serves clients")));
-    } else if !is_plan
-        && !service
-            .overview()
-            .set_drained(&view, Drain { node: member.id.0, is_drained: drained, by: by.clone() })
-            .await
-    {
-        return Err(Problem::new(Kind::ChangeRefused, format!("{name} is not responding, or runs an earlier release")));
+    let view = state.view()?;
+    let service = state.service();
+    let member = Members(&view).named_or_this(body.node.as_deref())?;
+    let name = &member.name;
+
+    let nodes = service.overview().nodes(&Client::ANYONE).await.ok_or_else(|| state.not_ready())?;
+    let others_ready = others_ready(&nodes, &service.observer().members(&view), name);
+    if mode == DrainMode::Plain && others_ready.is_empty() {
+        return Err(refusal(format!("{name} is the last member that serves clients")));
+    }
+
+    // The outcome of the member's handover, once it has finished.
+    let mut handover = None;
+    if mode == DrainMode::IfSafe {
+        let must_wait = |reason| refusal(format!("{name} must not stop yet: {reason}"));
+        if is_plan {
+            service.may_stop(member.id).await.map_err(must_wait)?;
+        } else {
+            handover = Some(service.drain_if_safe(member.id, &by).await.map_err(must_wait)?);
+        }
+    } else if !is_plan {
+        let drain = Drain { node: member.id.0, is_drained: drained, by: by.clone() };
+        let is_confirmed = service.overview().set_drained(&view, drain).await;
+        if !is_confirmed {
+            return Err(refusal(format!("{name} is not responding, or runs an earlier release")));
+        }
     }
 
     let outlook = service.stop_outlook(&view, member.id).await;
-    let mut wait_reason = outlook.reason_to_wait.filter(|_| drained && !body.if_safe);
+    let mut wait_reason = None;
+    if mode == DrainMode::Plain {
+        wait_reason = outlook.reason_to_wait;
 
-    // A plain drain starts the handover too, and tells how far it has come.
-    if drained && !body.if_safe && !is_plan && wait_reason.is_none() {
-        match service.await_handover(member.id, &by).await {
-            Ok(handed_over) => copies = Some(handed_over),
-            Err(reason) => wait_reason = Some(reason),
+        // A plain drain starts the handover too. If that takes more than a few seconds, the response says what is left.
+        if !is_plan && wait_reason.is_none() {
+            match service.await_handover(member.id, &by).await {
+                Ok(copies) => handover = Some(copies),
+                Err(reason) => wait_reason = Some(reason),
+            }
         }
     }
 
@@ -76,15 +116,26 @@ pub(crate) async fn drain(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
         others_ready,
         if_stopped: outlook.partitions,
         wait_reason,
-        handed_over: copies == Some(Copies::HandedOver),
+        handed_over: handover == Some(Copies::HandedOver),
     });
     *response.status_mut() = if is_plan { StatusCode::OK } else { StatusCode::ACCEPTED };
     Ok(response)
 }
 
-/// Names of the members that take clients, without the one with this name.
+fn refusal(detail: String) -> Problem {
+    Problem::new(Kind::ChangeRefused, detail)
+}
+
+/// The names of the members other than `name` that take clients: they are up, and report that they are not drained.
 fn others_ready(nodes: &Nodes, members: &[Member], name: &str) -> Vec<String> {
     let is_up = |name: &str| members.iter().any(|member| member.name == name && member.state == "up");
-    let undrained = nodes.nodes.iter().filter(|node| node.report.as_ref().is_some_and(|report| !report.drained));
-    undrained.map(|node| node.name.clone()).filter(|other| other != name && is_up(other)).collect()
+
+    let mut ready = Vec::new();
+    for node in &nodes.nodes {
+        let is_undrained = node.report.as_ref().is_some_and(|report| !report.drained);
+        if node.name != name && is_undrained && is_up(&node.name) {
+            ready.push(node.name.clone());
+        }
+    }
+    ready
 }

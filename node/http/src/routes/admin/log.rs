@@ -1,4 +1,6 @@
-//! `/v1/admin/log`: the last lines of this node's log, and how much it logs.
+//! `/v1/admin/log`: shows the last lines of this node's log, and changes the log level while the node runs.
+//!
+//! The binary sets up the logger, and gives the HTTP server access to it through a [`Log`].
 
 use std::fmt;
 
@@ -16,12 +18,14 @@ use crate::routes::{Call, HandlerResult};
 /// The log of this process. Its level can change while the node runs.
 pub struct Log {
     level: Mutex<String>,
+    /// Makes the logger use another level.
     apply: Box<dyn Fn(&str) + Send + Sync>,
+    /// Returns the last lines of the log.
     recent: Box<dyn Fn() -> Vec<String> + Send + Sync>,
 }
 
 impl Log {
-    /// Begins with the level of the settings. `apply` changes it, and `recent` returns the last lines.
+    /// `level` is the level from the settings. `apply` changes the logger's level, and `recent` returns its last lines.
     pub fn new(
         level: &str,
         apply: impl Fn(&str) + Send + Sync + 'static,
@@ -31,10 +35,10 @@ impl Log {
     }
 
     fn set(&self, level: &str, by: &str) {
-        let mut now = self.level.lock();
+        let mut current = self.level.lock();
         (self.apply)(level);
-        tracing::info!(before = *now, now = level, by, "log level changed");
-        level.clone_into(&mut now);
+        tracing::info!(before = *current, now = level, by, "log level changed");
+        level.clone_into(&mut current);
     }
 }
 
@@ -61,14 +65,15 @@ pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
 
 /// `POST /v1/admin/log`: changes the level until the node restarts. With `?plan=true` it only checks the level.
 pub(crate) async fn set(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
-    let Command { body: asked, is_plan, by } =
-        Command::<Level>::read(state, parts, incoming, r#"{"level": "debug"}"#).await?;
-    if !LogOptions::is_level(&asked.level) {
-        let detail = format!("{:?} is not a log level; {} are allowed", asked.level, LogOptions::LEVELS);
-        return Err(Problem::new(Kind::BadRequest, detail).naming("level", &asked.level));
+    let allowed = r#"{"level": "debug"}"#;
+    let Command { body, is_plan, by } = Command::<Level>::read(state, parts, incoming, allowed).await?;
+    if !LogOptions::is_level(&body.level) {
+        let detail = format!("{:?} is not a log level; {} are allowed", body.level, LogOptions::LEVELS);
+        return Err(Problem::new(Kind::BadRequest, detail).naming("level", &body.level));
     }
+
     if !is_plan {
-        state.shared.log.set(&asked.level, &by);
+        state.shared.log.set(&body.level, &by);
     }
-    Ok(json(&asked))
+    Ok(json(&body))
 }

@@ -1,4 +1,5 @@
-//! `?plan=true`: what a change would move.
+//! Builds the response to a membership change with `?plan=true`: how many partitions and bytes each member would
+//! receive and give up, whether they would fit, and about how long the move would take.
 
 use rondo_api::admin::{PlannedChange, PlannedMember};
 use rondo_ring::topology::NodePlan;
@@ -10,33 +11,47 @@ use super::name_of;
 /// How fast a member copies partitions without load, with two cores for four nodes (`docs/reference/benchmarks.md`).
 const BYTES_PER_SECOND: u64 = 100 << 20;
 
-pub(super) fn planned(change: &str, about: &TopologyMember, plan: &MovePlan, topology: &Topology) -> PlannedChange {
-    let partitions: usize = plan.nodes.iter().map(|node| node.receives).sum();
-    let member = |node: &NodePlan| {
-        let growth = plan.growth.get(&node.node).copied().unwrap_or_default();
-        PlannedMember {
-            id: node.node.to_string(),
-            name: if node.node == about.id { about.name.clone() } else { name_of(node.node, topology) },
-            receives: node.receives,
-            gives: node.gives,
-            owns: node.owns,
-            bytes_received: growth.received_bytes,
-            bytes_given: growth.given_bytes,
-            bytes_room: growth.room_bytes,
-            bytes_missing: growth.missing_bytes,
-        }
-    };
-    let members: Vec<_> = plan.nodes.iter().map(member).collect();
-    let longest = members.iter().map(|member| member.bytes_received).max().unwrap_or_default();
+/// Converts a plan into its API form. `change` is the command's name, and `subject` the member that it is about.
+pub(super) fn describe_plan(
+    change: &str,
+    subject: &TopologyMember,
+    plan: &MovePlan,
+    topology: &Topology,
+) -> PlannedChange {
+    let mut members = Vec::new();
+    for node in &plan.nodes {
+        // A node that would join is not in the topology yet.
+        let name = if node.node == subject.id { subject.name.clone() } else { name_of(node.node, topology) };
+        members.push(describe_member(name, node, plan));
+    }
+
+    // The members copy in parallel, so the one that receives most determines the duration.
+    let most_bytes_received = members.iter().map(|member| member.bytes_received).max().unwrap_or_default();
+
     PlannedChange {
         change: change.into(),
-        node: about.name.clone(),
-        id: about.id.to_string(),
-        partitions,
+        node: subject.name.clone(),
+        id: subject.id.to_string(),
+        partitions: plan.nodes.iter().map(|node| node.receives).sum(),
         bytes: members.iter().map(|member| member.bytes_received).sum(),
-        bytes_missing: members.iter().fold(0, |sum, member| sum.saturating_add(member.bytes_missing)),
-        eta_seconds: longest.div_ceil(BYTES_PER_SECOND),
+        bytes_missing: members.iter().map(|member| member.bytes_missing).fold(0, u64::saturating_add),
+        eta_seconds: most_bytes_received.div_ceil(BYTES_PER_SECOND),
         members,
+    }
+}
+
+fn describe_member(name: String, node: &NodePlan, plan: &MovePlan) -> PlannedMember {
+    let growth = plan.growth.get(&node.node).copied().unwrap_or_default();
+    PlannedMember {
+        id: node.node.to_string(),
+        name,
+        receives: node.receives,
+        gives: node.gives,
+        owns: node.owns,
+        bytes_received: growth.received_bytes,
+        bytes_given: growth.given_bytes,
+        bytes_room: growth.room_bytes,
+        bytes_missing: growth.missing_bytes,
     }
 }
 
@@ -60,7 +75,7 @@ mod tests {
             missing_bytes: (1_000 * node.receives as u64).saturating_sub(3_900),
         };
         let plan = MovePlan { growth: nodes.iter().map(|node| (node.node, growth(node))).collect(), nodes };
-        let planned = planned("leave", topology.member(NodeId(2)).unwrap(), &plan, topology);
+        let planned = describe_plan("leave", topology.member(NodeId(2)).unwrap(), &plan, topology);
         assert_eq!((&*planned.node, planned.partitions, planned.bytes), ("n2", 12, 12_000));
         assert_eq!(planned.eta_seconds, 1, "at least a second");
         let leaver = &planned.members[1];

@@ -1,4 +1,9 @@
-//! `/v1/admin/recover`: the cluster continues after it has lost a majority of its voters, or of the replicas of a partition.
+//! `POST /v1/admin/recover`: lets the cluster continue after it has permanently lost a majority of its voters, or of
+//! the replicas of a partition.
+//!
+//! The operator names the lost members, and the survivors agree on a topology without them. Writes that only the lost
+//! members had are gone. So the request changes nothing unless it has `"confirm":true`, and in either case the response
+//! says which partitions and buckets lose data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,9 +25,9 @@ use crate::problem::{Kind, Problem};
 use crate::router::json;
 use crate::routes::{Call, HandlerResult};
 
-/// Time limit for the survivors to agree. It takes them seconds.
+/// The time limit for the survivors to agree, which normally takes them seconds.
 const AGREED_WITHIN: Duration = Duration::from_secs(60);
-/// Without `confirm`, because such a text may be copied.
+/// The example that the response to an invalid body shows. It omits `confirm`, because operators may copy it.
 const ALLOWED: &str = r#"{"lost":["n1","n2"]}"#;
 
 /// The body of a request to continue without members that are lost for good.
@@ -38,46 +43,57 @@ pub(crate) struct Recover {
     confirm: bool,
 }
 
-/// `POST /v1/admin/recover`: continues without members that are lost for good, with their data.
+/// `POST /v1/admin/recover`: gives up members that are lost for good, together with their data.
 pub(crate) async fn recover(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     let Command { body, is_plan, by } = Command::<Recover>::read(state, parts, incoming, ALLOWED).await?;
     let view = state.view()?;
     let lost = lost_members(&body, &Members(&view))?;
-    let (service, is_confirmed) = (state.service(), body.confirm && !is_plan);
+    let is_confirmed = body.confirm && !is_plan;
+
+    let service = state.service();
     let findings = service.overview().findings(&view).await;
-    let recovery = match is_confirmed {
-        true => in_time(service.admin().recover(lost.clone(), by)).await?,
-        false => service.admin().plan_recovery(&lost),
+
+    let recovery = if is_confirmed {
+        let agreement = service.admin().recover(lost.clone(), by);
+        tokio::time::timeout(AGREED_WITHIN, agreement).await.map_err(|_| timed_out())?
+    } else {
+        service.admin().plan_recovery(&lost)
     };
-    let recovery = recovery.map_err(|error| not_recovered(&error, view.topology()))?;
-    let losses =
-        losses(&recovery, &lost, view.topology(), &Writes::of(&service.observer(), &view), &findings, |name| {
-            service.bucket(name)
-        });
-    Ok(match is_confirmed {
-        true => accepted(&RecoveryLosses { recovered: true, ..losses }),
-        false => json(&losses),
-    })
+    let recovery = recovery.map_err(|error| recovery_problem(&error, view.topology()))?;
+
+    let writes = Writes::of(&service.observer(), &view);
+    let losses = losses(&recovery, &lost, view.topology(), &writes, &findings, |name| service.bucket(name));
+    if !is_confirmed {
+        return Ok(json(&losses));
+    }
+    Ok(accepted(&RecoveryLosses { recovered: true, ..losses }))
 }
 
-async fn in_time<T>(recovery: impl Future<Output = T>) -> Result<T, Problem> {
-    let late = |_| {
-        let detail =
-            format!("the surviving members did not agree within {} s, but may still do so", AGREED_WITHIN.as_secs());
-        Problem::new(Kind::TimedOut, detail).outcome(Outcome::Unknown)
-    };
-    tokio::time::timeout(AGREED_WITHIN, recovery).await.map_err(late)
+fn timed_out() -> Problem {
+    let detail =
+        format!("the surviving members did not agree within {} s, but may still do so", AGREED_WITHIN.as_secs());
+    Problem::new(Kind::TimedOut, detail).outcome(Outcome::Unknown)
 }
 
+/// The ids of the members that the request names, either one by one or by their region.
 fn lost_members(body: &Recover, members: &Members<'_>) -> Result<BTreeSet<NodeId>, Problem> {
     if body.lost.is_empty() {
         return Err(Problem::parameter("lost", "[]", "the names or ids of one or more members"));
     }
-    let named: Result<Vec<_>, _> = body.lost.iter().map(|given| members.all_named("lost", given)).collect();
-    Ok(named?.into_iter().flatten().collect())
+
+    let mut lost = BTreeSet::new();
+    for given in &body.lost {
+        lost.extend(members.all_named("lost", given)?);
+    }
+    Ok(lost)
 }
 
-/// `before` is the topology that the recovery replaces. A partition counts if it is affected in any bucket.
+/// Works out which data a recovery loses.
+///
+/// - `before` is the topology that the recovery replaces.
+/// - `writes` groups the buckets by their N and W, which determine how many replicas have an acknowledged write.
+/// - `findings` has the members' health reports, which show whether a survivor may itself lack writes.
+/// - `properties` looks up a bucket by its name.
 fn losses(
     recovery: &Recovery,
     lost: &BTreeSet<NodeId>,
@@ -86,33 +102,45 @@ fn losses(
     findings: &BTreeMap<NodeId, Findings>,
     properties: impl Fn(&str) -> Arc<Bucket>,
 ) -> RecoveryLosses {
-    let survives = |replica| recovery.topology.member(replica).is_some_and(|member| member.role != Role::Lost);
-    let survivors = recovery.topology.members().iter().filter(|member| member.role == Role::Normal);
+    let after = &recovery.topology;
+    let survives = |replica| after.member(replica).is_some_and(|member| member.role != Role::Lost);
+
     let mut bucket_losses = Vec::new();
     for (level, names) in &writes.buckets {
-        let partitions = lost_partitions(&recovery.topology, [*level].into_iter(), findings, survives);
-        let loss = |name: &String| {
-            let (bucket, without_survivor) = (properties(name), partitions.without_survivor);
-            let (linearizable, closes) = (bucket.is_linearizable(), bucket.is_lost(&recovery.topology));
-            BucketLoss { name: name.clone(), without_survivor, linearizable, closes }
-        };
-        bucket_losses
-            .extend(names.iter().filter(|_| partitions.without_survivor + partitions.without_quorum > 0).map(loss));
+        let partitions = lost_partitions(after, [*level].into_iter(), findings, survives);
+        if partitions.without_survivor + partitions.without_quorum == 0 {
+            continue;
+        }
+
+        for name in names {
+            let bucket = properties(name);
+            bucket_losses.push(BucketLoss {
+                name: name.clone(),
+                without_survivor: partitions.without_survivor,
+                linearizable: bucket.is_linearizable(),
+                closes: bucket.is_lost(after),
+            });
+        }
     }
     bucket_losses.sort_by(|one, other| one.name.cmp(&other.name));
-    let levels = writes.majorities().chain(writes.buckets.keys().copied());
+
+    // In the totals, a partition counts if it is affected in any bucket. The majorities are included because a request
+    // can ask for a majority whatever its bucket's W is.
+    let all_levels = writes.majorities().chain(writes.buckets.keys().copied());
+    let survivors = after.members().iter().filter(|member| member.role == Role::Normal);
+
     RecoveryLosses {
         change: "recover".into(),
         recovered: false,
         lost: lost.iter().map(|id| name_of(*id, before)).collect(),
         survivors: survivors.map(|member| member.name.clone()).collect(),
-        partitions: lost_partitions(&recovery.topology, levels, findings, survives),
+        partitions: lost_partitions(after, all_levels, findings, survives),
         buckets: bucket_losses.iter().map(|loss| loss.name.clone()).collect(),
         bucket_losses,
     }
 }
 
-fn not_recovered(error: &RecoverRefused, topology: &Topology) -> Problem {
+fn recovery_problem(error: &RecoverRefused, topology: &Topology) -> Problem {
     let detail = with_names(error.to_string(), topology);
     match error {
         RecoverRefused::Interrupted => Problem::new(Kind::NotStored, detail).outcome(Outcome::Unknown),
@@ -181,10 +209,10 @@ mod tests {
         assert_eq!((&refused(&[])["status"], &refused(&[])["parameter"]), (&json!(400), &json!("lost")));
         let unknown = refused(&["n1", "n9"]);
         assert_eq!((&unknown["status"], &unknown["value"]), (&json!(404), &json!("n9")));
-        let alive = not_recovered(&RecoverRefused::Alive(NodeId(2)), view.topology());
+        let alive = recovery_problem(&RecoverRefused::Alive(NodeId(2)), view.topology());
         assert_eq!(alive.kind(), Kind::ChangeRefused);
         assert!(shown(&alive)["detail"].as_str().unwrap().contains("node n2 is not down"), "{alive:?}");
-        let interrupted = shown(&not_recovered(&RecoverRefused::Interrupted, view.topology()));
+        let interrupted = shown(&recovery_problem(&RecoverRefused::Interrupted, view.topology()));
         assert_eq!((&interrupted["status"], &interrupted["outcome"]), (&json!(503), &json!("unknown")));
     }
 }

@@ -1,6 +1,9 @@
-//! `/v1/admin/regions`: the places of the regions.
+//! The body and the checks of `POST /v1/admin/regions`, which assigns the replica slots to the regions.
+//!
+//! The API and the source call replica slots *places*. With `eu=3 us=3`, a key's first three replicas are in `eu` and
+//! the next three in `us`. The request is handled like any other membership change, in `admin.rs`.
 
-use rondo_coordinator::ConsistencyLevel;
+use rondo_coordinator::{Bucket, ConsistencyLevel};
 use rondo_ring::Places;
 use rondo_ring::regions::PlacesError;
 use rondo_ring::topology::Change;
@@ -12,7 +15,7 @@ use serde::Deserialize;
 use super::changes::{ChangeBody, MemberChange, Members, checked_name};
 use crate::problem::{Kind, Problem};
 
-/// The regions get other places.
+/// Sets the number of replica slots (places) of each region.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "RegionsWanted")]
@@ -38,29 +41,61 @@ impl ChangeBody for Regions {
     const ALLOWED: &'static str = r#"{"regions":[{"name":"eu","places":3},{"name":"us","places":3}]}"#;
 
     fn change<'a>(&self, members: &Members<'a>) -> Result<MemberChange<'a>, Problem> {
-        let invalid = |error: PlacesError| Problem::new(Kind::BadRequest, error.to_string());
-        let checked = self.regions.iter().map(|region| Ok((checked_name("name", &region.name)?, region.places)));
-        let (with, without): (Vec<_>, Vec<_>) =
-            checked.collect::<Result<Vec<_>, Problem>>()?.into_iter().partition(|(_, places)| *places > 0);
-        let places = Places::try_from(with).map_err(invalid)?;
-        match without.into_iter().find(|(name, _)| places.of(name) > 0) {
-            Some((name, _)) => Err(invalid(PlacesError::Repeated(name))),
-            None if places.is_empty() => Err(Problem::parameter("places", "0", "1 to 9 in total across all regions")),
-            None => Ok((members.this()?, Change::Regions(places))),
+        // `Places` lists only the regions that have slots.
+        let mut with_slots = Vec::new();
+        let mut without_slots = Vec::new();
+        for region in &self.regions {
+            let name = checked_name("name", &region.name)?;
+            if region.places > 0 {
+                with_slots.push((name, region.places));
+            } else {
+                without_slots.push(name);
+            }
         }
+
+        let invalid = |error: PlacesError| Problem::new(Kind::BadRequest, error.to_string());
+        let places = Places::try_from(with_slots).map_err(invalid)?;
+
+        // `try_from` cannot notice a region that is listed once with slots and once without.
+        if let Some(name) = without_slots.into_iter().find(|name| places.of(name) > 0) {
+            return Err(invalid(PlacesError::Repeated(name)));
+        }
+        if places.is_empty() {
+            return Err(Problem::parameter("places", "0", "1 to 9 in total across all regions"));
+        }
+
+        Ok((members.this()?, Change::Regions(places)))
     }
 }
 
-/// Refuses fewer places if the R or W of a bucket could not be met with them.
+/// Refuses to reduce the number of replica slots below the R or W of a bucket. `replicas_now` is the highest number of
+/// replicas that a key can have before the change. Changes other than those of the regions always pass.
 pub(super) fn check_buckets(service: &Service, change: &Change, replicas_now: usize) -> Result<(), Problem> {
     let Change::Regions(places) = change else { return Ok(()) };
-    let is_lost =
-        |level| matches!(level, ConsistencyLevel::Count(n) if (places.total() + 1..=replicas_now).contains(&n.into()));
-    let (own, defaults) = (service.buckets().all(), service.buckets().defaults());
-    let named = own.iter().map(|(name, bucket)| (format!("bucket {name}"), bucket));
-    let mut all = named.chain([("the default settings".into(), &defaults)]);
-    let Some((name, _)) = all.find(|(_, bucket)| is_lost(bucket.r) || is_lost(bucket.w)) else { return Ok(()) };
-    let replicas = counted(places.total(), "replica", "replicas");
+    let replicas_after = places.total();
+
+    // A count that cannot be met even now is not the fault of this change.
+    let becomes_impossible = |level| match level {
+        ConsistencyLevel::Count(count) => (replicas_after + 1..=replicas_now).contains(&count.into()),
+        _ => false,
+    };
+    let check = |name: &str, bucket: &Bucket| {
+        if becomes_impossible(bucket.r) || becomes_impossible(bucket.w) {
+            return Err(too_few_replicas(name, replicas_after));
+        }
+        Ok(())
+    };
+
+    let buckets = service.buckets().all();
+    let defaults = service.buckets().defaults();
+    for (name, bucket) in &buckets {
+        check(&format!("bucket {name}"), bucket)?;
+    }
+    check("the default settings", &defaults)
+}
+
+fn too_few_replicas(name: &str, replicas: usize) -> Problem {
+    let replicas = counted(replicas, "replica", "replicas");
     let detail = format!("the R or W of {name} needs more than {replicas}: lower it first");
-    Err(Problem::new(Kind::ChangeRefused, detail))
+    Problem::new(Kind::ChangeRefused, detail)
 }

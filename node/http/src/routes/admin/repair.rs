@@ -1,4 +1,8 @@
-//! `/v1/repair`: the progress of anti-entropy, the sync status with other nodes, and the progress of the scrub.
+//! The routes for this node's background repair.
+//!
+//! `GET /v1/repair` reports the progress of anti-entropy with each peer, and of the *scrub*: a slow pass over the
+//! node's own disk that checks all data and erases deleted values. Both run by themselves. `POST /v1/admin/repair`
+//! starts them at once.
 
 use std::time::Duration;
 
@@ -39,28 +43,42 @@ pub(crate) struct StartedRepair {
 pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let service = state.service();
-    let (status, scrub, members) = (service.anti_entropy().status(), service.scrubber().status(), service.members());
-    let work = |is_running| if is_running { "running" } else { "idle" }.to_owned();
-    let (now, wall_us) = (service.now(), service.wall_us());
-    let shown = |at: Duration| rfc3339(wall_us.saturating_sub(now.saturating_sub(at).as_micros() as u64));
-    let all: Option<Vec<Duration>> = status.peers.iter().map(|(_, pair)| pair.last_success).collect();
-    let peer = status.peers.iter().map(|(id, pair)| SyncPeer {
-        name: name_of(*id, &members),
-        in_sync: pair.in_sync,
-        last_success: pair.last_success.map(shown),
-    });
-    let mut peers: Vec<SyncPeer> = peer.collect();
+    let anti_entropy = service.anti_entropy().status();
+    let scrub = service.scrubber().status();
+    let members = service.members();
+
+    // Anti-entropy records monotonic times, but the response has times of the wall clock.
+    let now = service.now();
+    let wall_us = service.wall_us();
+    let wall_time = |at: Duration| {
+        let age_us = now.saturating_sub(at).as_micros() as u64;
+        rfc3339(wall_us.saturating_sub(age_us))
+    };
+
+    let mut peers = Vec::new();
+    for (id, peer) in &anti_entropy.peers {
+        peers.push(SyncPeer {
+            name: name_of(*id, &members),
+            in_sync: peer.in_sync,
+            last_success: peer.last_success.map(wall_time),
+        });
+    }
     peers.sort_by(|a, b| a.name.cmp(&b.name));
+
+    // Repair is complete as of the oldest of the peers' last successes, provided that every peer has had one.
+    let successes: Option<Vec<Duration>> = anti_entropy.peers.iter().map(|(_, peer)| peer.last_success).collect();
+    let last_complete = successes.and_then(|times| times.into_iter().min());
+
     Ok(json(&Repair {
-        state: work(status.running),
-        last_complete: all.and_then(|all| all.into_iter().min()).map(shown),
-        exchanges: status.exchanges,
-        keys_repaired: status.keys_repaired,
-        bytes_sent: status.bytes_sent,
-        bytes_received: status.bytes_received,
+        state: state_name(anti_entropy.running),
+        last_complete: last_complete.map(wall_time),
+        exchanges: anti_entropy.exchanges,
+        keys_repaired: anti_entropy.keys_repaired,
+        bytes_sent: anti_entropy.bytes_sent,
+        bytes_received: anti_entropy.bytes_received,
         peers,
         scrub: Scrub {
-            state: work(scrub.is_requested),
+            state: state_name(scrub.is_requested),
             last_complete: scrub.last_complete_us.map(rfc3339),
             erased_before: scrub.erased_before_us.map(rfc3339),
             erasure_error: scrub.erasure_error,
@@ -70,16 +88,25 @@ pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     }))
 }
 
-/// `POST /v1/admin/repair`: begins a comparison with all peers at once. Answers 202 with their names.
+fn state_name(is_running: bool) -> String {
+    if is_running { "running".to_owned() } else { "idle".to_owned() }
+}
+
+/// `POST /v1/admin/repair`: begins a comparison with all peers at once. The response is a 202 with their names.
 pub(crate) async fn begin(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    if parse_request(&json_body::read(state, parts, incoming).await?)?.scrub {
-        state.service().scrubber().request_pass();
+    let request = parse_request(&json_body::read(state, parts, incoming).await?)?;
+    let service = state.service();
+
+    if request.scrub {
+        service.scrubber().request_pass();
     }
-    let members = state.service().members();
-    let mut peers: Vec<String> =
-        state.service().anti_entropy().begin_all().into_iter().map(|id| name_of(id, &members)).collect();
+
+    let members = service.members();
+    let peer_ids = service.anti_entropy().begin_all();
+    let mut peers: Vec<String> = peer_ids.into_iter().map(|id| name_of(id, &members)).collect();
     peers.sort_unstable();
+
     let mut response = json(&StartedRepair { peers });
     *response.status_mut() = StatusCode::ACCEPTED;
     Ok(response)
@@ -92,7 +119,10 @@ fn parse_request(body: &[u8]) -> Result<RepairRequest, Problem> {
 
 /// The name of a node, or its id if this node does not know the member yet.
 fn name_of(id: NodeId, members: &[NodeInfo]) -> String {
-    members.iter().find(|info| info.id == id).map_or_else(|| id.to_string(), |info| info.name.clone())
+    match members.iter().find(|member| member.id == id) {
+        Some(member) => member.name.clone(),
+        None => id.to_string(),
+    }
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
-//! `/v1/tokens`: the access tokens of the cluster.
+//! The routes that list, create, restore and revoke the cluster's access tokens.
+//!
+//! A token has a name, a secret that clients send with their requests, and a [`Grant`], which says what it allows. The
+//! catalogue stores only a hash of the secret, so only the response that creates a token contains the secret.
 
 use std::num::NonZeroU64;
 
@@ -26,23 +29,29 @@ use crate::routes::kv::siblings::rfc3339;
 use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 
-/// What the body of a request for a new token can be.
+/// The form of a request for a new token, for the response to an invalid one.
 const ALLOWED: &str = r#"{"name":text,"scopes":["read","write","admin"],"buckets":["app-*"],"expires":"90d","limits":{…},"single_keys":false}"#;
 /// Maximum number of buckets or patterns in a token.
 const BUCKETS_MAX: usize = 32;
 /// Maximum length of their names together, in bytes.
 const BUCKETS_BYTES_MAX: usize = 3_000;
-/// Length of a text that a client chooses. Its hash is fast, so a short one could be guessed.
-const GIVEN_BYTES: std::ops::RangeInclusive<usize> = 32..=256;
+/// Length of a secret that a client chooses. The hash function is fast, so a short secret could be guessed.
+const CHOSEN_SECRET_BYTES: std::ops::RangeInclusive<usize> = 32..=256;
+/// The number of random bytes in a secret that the node generates.
+const RANDOM_SECRET_BYTES: usize = 20;
+/// Length of the hash of a secret, as a backup stores it.
+const HASH_HEX_DIGITS: usize = 64;
+/// An error response quotes at most this many characters of an unknown name.
+const QUOTED_CHARS_MAX: usize = 100;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "WantedToken")]
 #[schemars(extend("example" = {"name": "ci", "scopes": ["read", "write"], "buckets": ["app-*"], "expires": "90d"}))]
-pub(crate) struct Wanted {
+pub(crate) struct TokenRequest {
     #[schemars(pattern("^[A-Za-z0-9._-]{1,64}$"))]
     name: String,
-    /// The text, if the client chooses it.
+    /// The secret, if the client chooses it.
     #[schemars(pattern("^[!-~]{32,256}$"))]
     token: Option<String>,
     #[serde(deserialize_with = "scopes")]
@@ -66,61 +75,77 @@ fn scopes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Scope>, D::E
     names.iter().map(|name| Scope::deserialize(rondo_text::word(name).into_deserializer())).collect()
 }
 
-/// `GET /v1/tokens`: all tokens, without their texts.
+/// `GET /v1/tokens`: all tokens, without their secrets.
 pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    let tokens = state.service().access().tokens().iter().map(|sender| shown(sender)).collect();
+    let tokens = state.service().access().tokens().iter().map(|sender| describe_sender(sender)).collect();
     Ok(json(&AccessTokens { tokens }))
 }
 
-/// `POST /v1/tokens`: creates a token. Only this response has its text.
+/// `POST /v1/tokens`: creates a token. Only this response contains its secret.
 pub(crate) async fn create(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    let sent = json_body::read(state, parts, incoming).await?;
-    let mut wanted = parse::<Wanted>(&sent, ALLOWED)?;
-    let given = wanted.token.take();
-    let (name, grant) = wanted.checked(state.service().wall_us() / 1_000_000)?;
-    check_version(state, &grant)?;
-    if let Some(token) = given {
-        return set(state, name, token, grant).await;
+    let body = json_body::read(state, parts, incoming).await?;
+    let mut request = parse::<TokenRequest>(&body, ALLOWED)?;
+    let chosen_secret = request.token.take();
+
+    let now_s = state.service().wall_us() / 1_000_000;
+    let (name, grant) = request.checked(now_s)?;
+    check_cluster_version(state, &grant)?;
+
+    match chosen_secret {
+        Some(secret) => set_with_chosen_secret(state, name, secret, grant).await,
+        None => create_with_random_secret(state, name, grant).await,
     }
-    let mut random = [0; 20];
-    let detail = "the system's random number generator failed";
-    getrandom::fill(&mut random).map_err(|_| Problem::new(Kind::NotStored, detail))?;
-    let token = rondo_config::AccessToken::new(&random);
-    let created = state.service().access().create_token(&name, &token, grant.clone()).await;
-    if !created.map_err(|error| failed(&error))? {
+}
+
+async fn create_with_random_secret(state: &HttpState, name: String, grant: Grant) -> HandlerResult {
+    let mut random = [0; RANDOM_SECRET_BYTES];
+    if getrandom::fill(&mut random).is_err() {
+        return Err(Problem::new(Kind::NotStored, "the system's random number generator failed"));
+    }
+    let secret = rondo_config::AccessToken::new(&random);
+
+    let access = state.service().access();
+    let is_created = access.create_token(&name, &secret, grant.clone()).await.map_err(|error| failed(&error))?;
+    if !is_created {
         let detail = format!("the access token {name} already exists; revoke it first, or choose another name");
         return Err(Problem::new(Kind::TokenExists, detail));
     }
-    let mut response = json(&NewAccessToken { token: token.as_str().into(), properties: described(name, &grant) });
+
+    let mut response = json(&NewAccessToken { token: secret.as_str().into(), properties: described(name, &grant) });
     *response.status_mut() = StatusCode::CREATED;
     Ok(response)
 }
 
-/// Gives the token of this name a text that the client has chosen, and these rights. The request can be repeated.
-async fn set(state: &HttpState, name: String, token: String, mut grant: Grant) -> HandlerResult {
-    if !GIVEN_BYTES.contains(&token.len()) || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+/// Creates or replaces the token of this name, with a secret that the client has chosen. The request is idempotent:
+/// if nothing has to change, the status is 200 instead of 201.
+async fn set_with_chosen_secret(state: &HttpState, name: String, secret: String, mut grant: Grant) -> HandlerResult {
+    if !CHOSEN_SECRET_BYTES.contains(&secret.len()) || !secret.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(Problem::parameter("token", "…", "32 to 256 random ASCII characters without spaces"));
     }
-    let known = state.service().access().sender(&token).ok();
-    if let Some(other) = known.as_ref().filter(|known| known.name != name) {
-        return Err(Problem::new(
-            Kind::TokenExists,
-            format!("the access token {} already uses this secret", other.name),
-        ));
+
+    let access = state.service().access();
+    if let Ok(existing) = access.sender(&secret) {
+        if existing.name != name {
+            let detail = format!("the access token {} already uses this secret", existing.name);
+            return Err(Problem::new(Kind::TokenExists, detail));
+        }
+
+        // The token keeps its creation time, so that repeating the request does not count as a change.
+        grant.created_s = existing.grant.created_s;
     }
-    grant.created_s = known.map_or(grant.created_s, |known| known.grant.created_s);
-    let given = rondo_config::AccessToken::given(&token);
-    let changed =
-        state.service().access().set_token(&name, &given, grant.clone()).await.map_err(|error| failed(&error))?;
-    let mut response = json(&NewAccessToken { token, properties: described(name, &grant) });
-    *response.status_mut() = if changed { StatusCode::CREATED } else { StatusCode::OK };
+
+    let token = rondo_config::AccessToken::given(&secret);
+    let is_changed = access.set_token(&name, &token, grant.clone()).await.map_err(|error| failed(&error))?;
+
+    let mut response = json(&NewAccessToken { token: secret, properties: described(name, &grant) });
+    *response.status_mut() = if is_changed { StatusCode::CREATED } else { StatusCode::OK };
     Ok(response)
 }
 
 /// Refuses a token that a member of an earlier release would not understand.
-fn check_version(state: &HttpState, grant: &Grant) -> Result<(), Problem> {
+fn check_cluster_version(state: &HttpState, grant: &Grant) -> Result<(), Problem> {
     if grant.scopes.contains(&Scope::Backup) && state.view()?.cluster_version() < ClusterVersion::BACKUP_SCOPE {
         return Err(Problem::parameter("scopes", "backup", "read, write and admin, until the upgrade is finished"));
     }
@@ -130,50 +155,80 @@ fn check_version(state: &HttpState, grant: &Grant) -> Result<(), Problem> {
     Ok(())
 }
 
-/// `POST /v1/admin/tokens`: brings back a token of a backup. It replaces none, and the request can be repeated.
+/// `POST /v1/admin/tokens`: restores a token from a backup. It never replaces a token, and the request is idempotent.
 pub(crate) async fn restore(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let saved: SavedToken = parse(&json_body::read(state, parts, incoming).await?, "an access token from a backup")?;
     let (name, grant) = checked_saved(&saved)?;
-    check_version(state, &grant)?;
-    let (service, mut response) = (state.service(), json(&described(name.clone(), &grant)));
-    let exists =
-        |name: &str| Problem::new(Kind::TokenExists, format!("a different access token named {name} already exists"));
-    if let Some(known) = service.access().tokens().iter().find(|known| known.saved().hash == saved.hash) {
-        return if known.name == name && known.grant == grant { Ok(response) } else { Err(exists(&known.name)) };
+    check_cluster_version(state, &grant)?;
+
+    let access = state.service().access();
+    let mut response = json(&described(name.clone(), &grant));
+
+    // If the secret is already in use, the request succeeds only if the existing token is the same in every respect.
+    if let Some(existing) = access.tokens().iter().find(|existing| existing.saved().hash == saved.hash) {
+        if existing.name != name || existing.grant != grant {
+            return Err(different_token_exists(&existing.name));
+        }
+        return Ok(response);
     }
-    let created = service.access().restore_token(&name, saved.hash, grant).await.map_err(|error| failed(&error))?;
+
+    let is_created = access.restore_token(&name, saved.hash, grant).await.map_err(|error| failed(&error))?;
+    if !is_created {
+        return Err(different_token_exists(&name));
+    }
     *response.status_mut() = StatusCode::CREATED;
-    if created { Ok(response) } else { Err(exists(&name)) }
+    Ok(response)
 }
 
-/// Applies the rules for a new token, but keeps the times.
+fn different_token_exists(name: &str) -> Problem {
+    Problem::new(Kind::TokenExists, format!("a different access token named {name} already exists"))
+}
+
+/// Validates a token from a backup by the rules for a new token. It keeps its saved times and limits.
 fn checked_saved(SavedToken { name, hash, grant }: &SavedToken) -> Result<(String, Grant), Problem> {
-    if hash.len() != 64 || !hash.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
+    let is_lower_hex = hash.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    if hash.len() != HASH_HEX_DIGITS || !is_lower_hex {
         return Err(Problem::parameter("hash", "…", "64 lower-case hex digits"));
     }
+
     let grant = Grant::deserialize(grant).map_err(|error| Problem::new(Kind::BadRequest, format!("grant: {error}")))?;
     let Grant { scopes, buckets, created_s, expires_s, limits, single_keys } = grant;
-    let (name, buckets) = (name.clone(), Some(buckets));
-    let wanted = Wanted { name, token: None, scopes, buckets, expires: None, limits: Value::Null, single_keys };
-    wanted.checked(created_s).map(|(name, grant)| (name, Grant { expires_s, limits, ..grant }))
+
+    let request = TokenRequest {
+        name: name.clone(),
+        token: None,
+        scopes,
+        buckets: Some(buckets),
+        expires: None,
+        limits: Value::Null,
+        single_keys,
+    };
+    let (name, grant) = request.checked(created_s)?;
+    Ok((name, Grant { expires_s, limits, ..grant }))
 }
 
-/// `DELETE /v1/tokens/{name}`: revokes a token on every node. Names the regions in which one has not confirmed that.
+/// `DELETE /v1/tokens/{name}`: revokes a token on every node. The header `Rondo-Unreached` names the regions in which
+/// a member has not confirmed the revocation.
 pub(crate) async fn revoke(Call { state, parts, rest, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let view = state.view()?;
     let name = path::decode(rest)?;
+
     let revoked = state.service().access().revoke_token(&name).await.map_err(|error| failed(&error))?;
-    let Some(confirmed) = revoked else {
-        let name: String = name.chars().take(100).collect();
+    let Some(confirmed_by) = revoked else {
+        let name: String = name.chars().take(QUOTED_CHARS_MAX).collect();
         return Err(Problem::new(Kind::NoSuchToken, format!("there is no access token {name:?}")));
     };
-    let mut unreached = view.topology().regions();
-    unreached.retain(|region| view.topology().members_in(region).any(|member| !confirmed.contains(&member.id)));
+
+    let topology = view.topology();
+    let mut unreached = topology.regions();
+    unreached.retain(|region| topology.members_in(region).any(|member| !confirmed_by.contains(&member.id)));
+    let unreached = unreached.join(", ");
+
     let mut response = Response::default();
-    if let Some(regions) =
-        HeaderValue::from_bytes(unreached.join(", ").as_bytes()).ok().filter(|regions| !regions.is_empty())
+    if !unreached.is_empty()
+        && let Ok(regions) = HeaderValue::from_bytes(unreached.as_bytes())
     {
         response.headers_mut().insert("rondo-unreached", regions);
     }
@@ -181,64 +236,85 @@ pub(crate) async fn revoke(Call { state, parts, rest, .. }: Call<'_>) -> Handler
     Ok(response)
 }
 
-/// The name and the rights of the token that a body asks for.
+/// Parses and validates a request for a new token. This is the entry point for fuzzing.
 pub(crate) fn wanted(body: &[u8], now_s: u64) -> Result<(String, Grant), Problem> {
-    parse::<Wanted>(body, ALLOWED)?.checked(now_s)
+    parse::<TokenRequest>(body, ALLOWED)?.checked(now_s)
 }
 
-impl Wanted {
+impl TokenRequest {
+    /// Validates the request, and returns the token's name and grant. `now_s` is the time in seconds since 1970.
     fn checked(self, now_s: u64) -> Result<(String, Grant), Problem> {
         let Self { name, mut scopes, buckets, expires, limits, single_keys, .. } = self;
         if !is_name(&name) {
             return Err(Problem::parameter("name", &name, "1 to 64 characters from A-Z a-z 0-9 . _ -"));
         }
+
         scopes.sort_unstable();
         scopes.dedup();
         if scopes.is_empty() {
             return Err(Problem::parameter("scopes", "[]", "one or more of read, write, admin, backup"));
         }
-        // An administrator could create another token, and a backup has all keys.
+
+        // These scopes defeat `single_keys`: an administrator can create another token, and a backup has all keys.
         if single_keys && scopes.iter().any(|scope| matches!(scope, Scope::Admin | Scope::Backup)) {
             return Err(Problem::parameter("single_keys", "true", "only with the scopes read and write"));
         }
+
         let buckets = buckets.unwrap_or_else(|| vec!["*".into()]);
-        let is_pattern = |text: &&String| {
-            let name = text.strip_suffix('*').unwrap_or(text);
-            text.as_str() == "*" || check_bucket(name).is_ok()
+        check_bucket_patterns(&buckets, &scopes)?;
+
+        let ttl = match expires {
+            None | Some(Value::Null) => None,
+            Some(value) => Some(parse_ttl(&value)?),
         };
-        if let Some(bad) = buckets.iter().find(|bucket| !is_pattern(bucket)) {
-            return Err(Problem::parameter("buckets", bad, "bucket names; a trailing * matches any text"));
-        }
-        let bytes: usize = buckets.iter().map(String::len).sum();
-        if buckets.is_empty() || buckets.len() > BUCKETS_MAX || bytes > BUCKETS_BYTES_MAX {
-            let allowed = format!("1 to {BUCKETS_MAX} buckets, with names totalling at most {BUCKETS_BYTES_MAX} bytes");
-            return Err(Problem::parameter("buckets", &buckets.len().to_string(), allowed));
-        }
-        if scopes.contains(&Scope::Backup) && !buckets.iter().any(|pattern| pattern == "*") {
-            return Err(Problem::parameter(
-                "buckets",
-                &buckets.join(","),
-                "* with the scope backup, because a backup copies every bucket",
-            ));
-        }
-        let expiration = |value: Value| {
-            let ttl = value.as_str().map_or_else(|| value.as_u64().map(Ttl::new), |text| Some(text.parse()));
-            let refused =
-                || Problem::parameter("expires", &value.to_string(), "a TTL such as 90d, or null for no expiry");
-            ttl.and_then(Result::ok).ok_or_else(refused)
-        };
-        let expires = expires.filter(|value| !value.is_null()).map(expiration).transpose()?;
         let limits = TrafficLimits::default().changed(&limits);
         let limits = limits.map_err(|allowed| Problem::parameter("limits", "", allowed))?;
-        let expires_s = expires.map(|ttl| now_s + u64::from(ttl.seconds()));
+
+        let expires_s = ttl.map(|ttl| now_s + u64::from(ttl.seconds()));
         Ok((name, Grant { scopes, buckets, created_s: now_s, expires_s, limits, single_keys }))
     }
 }
 
-fn shown(sender: &Sender) -> AccessToken {
+/// Validates the list of buckets that a token with these scopes may use.
+fn check_bucket_patterns(patterns: &[String], scopes: &[Scope]) -> Result<(), Problem> {
+    if let Some(invalid) = patterns.iter().find(|pattern| !is_bucket_pattern(pattern)) {
+        return Err(Problem::parameter("buckets", invalid, "bucket names; a trailing * matches any text"));
+    }
+
+    let bytes: usize = patterns.iter().map(String::len).sum();
+    if patterns.is_empty() || patterns.len() > BUCKETS_MAX || bytes > BUCKETS_BYTES_MAX {
+        let allowed = format!("1 to {BUCKETS_MAX} buckets, with names totalling at most {BUCKETS_BYTES_MAX} bytes");
+        return Err(Problem::parameter("buckets", &patterns.len().to_string(), allowed));
+    }
+
+    let covers_all_buckets = patterns.iter().any(|pattern| pattern == "*");
+    if scopes.contains(&Scope::Backup) && !covers_all_buckets {
+        let allowed = "* with the scope backup, because a backup copies every bucket";
+        return Err(Problem::parameter("buckets", &patterns.join(","), allowed));
+    }
+    Ok(())
+}
+
+/// Whether the text is a bucket name, a bucket name followed by `*`, or `*` alone.
+fn is_bucket_pattern(text: &str) -> bool {
+    let name = text.strip_suffix('*').unwrap_or(text);
+    text == "*" || check_bucket(name).is_ok()
+}
+
+/// Parses `expires`, which is a text such as `"90d"` or a number of seconds.
+fn parse_ttl(value: &Value) -> Result<Ttl, Problem> {
+    let ttl = match value {
+        Value::String(text) => text.parse().ok(),
+        _ => value.as_u64().and_then(|seconds| Ttl::new(seconds).ok()),
+    };
+    ttl.ok_or_else(|| Problem::parameter("expires", &value.to_string(), "a TTL such as 90d, or null for no expiry"))
+}
+
+fn describe_sender(sender: &Sender) -> AccessToken {
     described(sender.name.clone(), &sender.grant)
 }
 
+/// A token as the API shows it, without its secret.
 pub(crate) fn described(name: String, grant: &Grant) -> AccessToken {
     let time = |seconds: u64| rfc3339(seconds.saturating_mul(1_000_000));
     AccessToken {
@@ -259,7 +335,7 @@ mod tests {
     use super::*;
 
     fn checked(body: &str) -> Result<(String, Grant), Problem> {
-        parse::<Wanted>(body.as_bytes(), ALLOWED)?.checked(1_000)
+        parse::<TokenRequest>(body.as_bytes(), ALLOWED)?.checked(1_000)
     }
 
     #[test]

@@ -1,7 +1,13 @@
-//! Keeps `rondo backup` waiting while this node fetches rows for it.
+//! Keeps `rondo backup` from timing out while this node fetches rows for it.
 //!
-//! Behind a slow link, that can take any time. The node's own transfers time out when they make no progress, so the command only
-//! needs to know that the node is still at work. A late response therefore begins at once, as a [`Late`] one.
+//! Over a slow link, fetching can take arbitrarily long. The node's own transfers time out when they make no progress,
+//! so the command only needs to know that the node is still working. If the result is not ready after a few seconds,
+//! the node therefore begins a *late response* ([`Late`]): a 202 with a streamed body, which consists of
+//!
+//! 1. a `WORKING` byte every few seconds, as a heartbeat, and then
+//! 2. either a `DONE` byte and the result, or a `FAILED` byte and the error as JSON.
+//!
+//! Only a client that says in its `Prefer` header that it understands late responses gets one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,17 +18,17 @@ use rondo_api::backup::{Late, PAGE_TYPE};
 use rondo_server::BackupError;
 use tokio::time::timeout;
 
-use super::refused;
+use super::backup_problem;
 use crate::problem::Problem;
 use crate::router::{Body, with_type};
 use crate::routes::bulk::stream::{self, BodySender};
 use crate::routes::route::IntoBody;
 use crate::state::HttpState;
 
-/// The time between two signs of life.
+/// The time before a late response begins, and between two of its heartbeats.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Responds with the result of the work.
+/// Runs `work` and responds with its result: in an ordinary response if it is ready soon, and otherwise in a late one.
 pub(super) async fn respond(
     state: &Arc<HttpState>,
     headers: &HeaderMap,
@@ -30,25 +36,25 @@ pub(super) async fn respond(
     work: impl Future<Output = Result<Bytes, BackupError>> + Send + 'static,
 ) -> Result<Response<Body>, Problem> {
     let mut work = Box::pin(work);
-    let reads_late_responses = headers.get("prefer").is_some_and(|preference| preference == Late::PREFERENCE);
-    let patience = if reads_late_responses { INTERVAL } else { Duration::MAX };
+    let accepts_late = headers.get("prefer").is_some_and(|preference| preference == Late::PREFERENCE);
+    let wait_max = if accepts_late { INTERVAL } else { Duration::MAX };
 
-    if let Ok(result) = timeout(patience, &mut work).await {
-        let body = result.map_err(|error| refused(&error))?;
+    if let Ok(result) = timeout(wait_max, &mut work).await {
+        let body = result.map_err(|error| backup_problem(&error))?;
         return Ok(with_type(PAGE_TYPE, body).map(IntoBody::into_body));
     }
 
-    let (pieces, mut response) = stream::begin(PAGE_TYPE);
+    let (sender, mut response) = stream::begin(PAGE_TYPE);
     *response.status_mut() = StatusCode::ACCEPTED;
-    rondo_host::spawn(finish_late(state.clone(), request_id.to_owned(), pieces, work));
+    rondo_host::spawn(finish_late(state.clone(), request_id.to_owned(), sender, work));
     Ok(response)
 }
 
-/// Returns `None` if the client is gone.
+/// Sends the body of a late response. Returns `None` if the client has disconnected.
 async fn finish_late(
     state: Arc<HttpState>,
     request_id: String,
-    pieces: BodySender,
+    sender: BodySender,
     mut work: impl Future<Output = Result<Bytes, BackupError>> + Unpin,
 ) -> Option<()> {
     let began = state.service().now();
@@ -57,15 +63,18 @@ async fn finish_late(
         if let Ok(result) = timeout(INTERVAL, &mut work).await {
             break result;
         }
-        if state.service().backups().is_at_work(state.service().now() - began) {
-            pieces.send(Bytes::from_static(&[Late::WORKING])).await.ok()?;
+
+        // The heartbeats stop if the work seems to be stuck, so that the client's timeout can expire.
+        let waited = state.service().now() - began;
+        if state.service().backups().is_at_work(waited) {
+            sender.send(Bytes::from_static(&[Late::WORKING])).await.ok()?;
         }
     };
 
-    let (mark, body) = match result {
+    let (outcome, body) = match result {
         Ok(body) => (&[Late::DONE], body),
-        Err(error) => (&[Late::FAILED], refused(&error).json(&request_id).into()),
+        Err(error) => (&[Late::FAILED], backup_problem(&error).json(&request_id).into()),
     };
-    pieces.send(Bytes::from_static(mark)).await.ok()?;
-    pieces.send(body).await.ok()
+    sender.send(Bytes::from_static(outcome)).await.ok()?;
+    sender.send(body).await.ok()
 }

@@ -1,4 +1,9 @@
-//! What a change of the defaults does to the buckets and their clients.
+//! Describes what a change of the default bucket properties does, for the response of `POST /v1/admin/defaults` and
+//! `POST /v1/admin/spread`. Nothing here changes the cluster.
+//!
+//! The description has the N, R, W and regions of each bucket before and after the change (its [`Copies`]), the bytes
+//! that must be copied, and warnings about what clients can notice. *Places* are the regions' replica slots, and are
+//! empty in a cluster without regions.
 
 use std::sync::Arc;
 
@@ -7,7 +12,7 @@ use rondo_coordinator::{Bucket, ConsistencyLevel};
 use rondo_ring::{Compatibility, Places, Topology};
 use rondo_server::Defaults;
 
-/// The least number of copies in a region with which a local quorum outlives the failure of a node.
+/// The smallest number of replicas in a region with which a local quorum survives the failure of a node.
 const LOCAL_COPIES_MIN: u8 = 3;
 
 /// A change of the defaults.
@@ -21,98 +26,135 @@ pub(super) struct Effects<'a> {
 }
 
 impl Effects<'_> {
-    /// The plan for these buckets, each with its properties and the size of its values.
-    pub(super) fn of<'b>(&self, buckets: impl Iterator<Item = (&'b str, Arc<Bucket>, u64)>) -> DefaultsChange {
-        let buckets = Vec::from_iter(buckets.map(|(name, bucket, bytes)| self.of_bucket(name, &bucket, bytes)));
-        let (before, after) =
-            (copies(self.before.bucket(), self.topology.places()), copies(self.after.bucket(), self.places));
-        let mut warnings = self.of_clients(&after);
-        warnings.extend(self.of_fewer_copies(&before, &after));
-        warnings.extend(self.of_strictness());
-        warnings.extend(self.of_compatibility());
-        warnings.extend(buckets.iter().filter(|bucket| bucket.after.n == bucket.before.n).filter_map(of_fewer_regions));
+    /// Describes the change for these buckets. Each comes with its name, its properties and the bytes of its values.
+    pub(super) fn describe<'b>(&self, buckets: impl Iterator<Item = (&'b str, Arc<Bucket>, u64)>) -> DefaultsChange {
+        let buckets: Vec<_> = buckets.map(|(name, bucket, bytes)| self.describe_bucket(name, &bucket, bytes)).collect();
+        let before = copies_of(self.before.bucket(), self.topology.places());
+        let after = copies_of(self.after.bucket(), self.places);
+
+        let mut warnings = self.quorum_warnings(&after);
+        warnings.extend(self.replication_factor_warnings(&after));
+        warnings.extend(self.fewer_replicas_warning(&before, &after));
+        warnings.extend(self.strictness_warning());
+        warnings.extend(self.compatibility_warning());
+        warnings.extend(buckets.iter().filter_map(fewer_regions_warning));
+
+        // The replica slots are listed only if they change.
         let places = if self.places == self.topology.places() { Vec::new() } else { by_region(self.places) };
         DefaultsChange { changed: false, before, after, places, buckets, warnings }
     }
 
-    fn of_bucket(&self, name: &str, bucket: &Bucket, bytes: u64) -> AffectedBucket {
+    fn describe_bucket(&self, name: &str, bucket: &Bucket, bytes: u64) -> AffectedBucket {
         let changed = self.after.applied_to(bucket.clone());
-        let (before, after) = (copies(bucket, self.topology.places()), copies(&changed, self.places));
-        let gained = match self.places.is_empty() {
-            true => self.replicas(&after).saturating_sub(self.replicas(&before)),
-            false => after.regions.iter().map(|it| it.copies.saturating_sub(copies_in(&before, &it.name))).sum(),
-        };
-        let note = note(name, &changed, &after);
-        AffectedBucket { name: name.into(), before, after, bytes_copied: bytes * u64::from(gained), note }
+        let before = copies_of(bucket, self.topology.places());
+        let after = copies_of(&changed, self.places);
+
+        let bytes_copied = bytes * u64::from(self.new_replicas(&before, &after));
+        let note = own_properties_note(name, &changed, &after);
+        AffectedBucket { name: name.into(), before, after, bytes_copied, note }
     }
 
-    /// The number of replicas that a key really gets.
+    /// The number of new copies that each key needs. With regions, a replica that moves to another region is new too.
+    fn new_replicas(&self, before: &Copies, after: &Copies) -> u8 {
+        if self.places.is_empty() {
+            return self.replicas(after).saturating_sub(self.replicas(before));
+        }
+        after.regions.iter().map(|region| region.copies.saturating_sub(copies_in(before, &region.name))).sum()
+    }
+
+    /// The number of replicas that a key really gets. It is less than N if there are too few members or replica slots.
     fn replicas(&self, copies: &Copies) -> u8 {
-        match self.places.is_empty() {
-            true => self.topology.replicas_max().min(copies.n.into()) as u8,
-            false => copies.regions.iter().map(|region| region.copies).sum(),
+        if self.places.is_empty() {
+            return self.topology.replicas_max().min(copies.n.into()) as u8;
         }
+        copies.regions.iter().map(|region| region.copies).sum()
     }
 
-    /// What clients can notice in a bucket with the new defaults.
-    fn of_clients(&self, after: &Copies) -> Vec<String> {
+    /// Warnings about what the new R and W mean for the clients of a bucket that follows the defaults.
+    fn quorum_warnings(&self, after: &Copies) -> Vec<String> {
         let Bucket { n, r, w, .. } = **self.after.bucket();
-        let (is_spread, is_local) = (after.regions.len() > 1, w == ConsistencyLevel::LocalQuorum);
+        let spans_regions = after.regions.len() > 1;
+        let reads_locally = r == ConsistencyLevel::LocalQuorum;
+        let writes_locally = w == ConsistencyLevel::LocalQuorum;
         let mut warnings = Vec::new();
-        let mut warn = |applies: bool, text: &str| warnings.extend(applies.then(|| text.to_owned()));
-        let reads_miss = is_local && r != ConsistencyLevel::All
-            || r == ConsistencyLevel::LocalQuorum
-                && ![ConsistencyLevel::All, ConsistencyLevel::EachQuorum].contains(&w);
-        warn(
-            reads_miss && (is_spread || self.places.is_empty()),
-            "A read can miss writes from another region or zone until they have been replicated. Writes to the same \
-             key on both sides can become siblings. Give each client the endpoints of one side only.",
-        );
-        warn(
-            is_local && is_spread,
-            "If a region is lost, any writes that it has not yet replicated to another region are lost too.",
-        );
-        warn(
-            is_local && is_spread,
-            "A conditional write still needs a majority of the replicas across all regions, unless its bucket has \
-             conditions=regional.",
-        );
-        for RegionCopies { name, copies } in after.regions.iter().filter(|it| is_spread && it.copies < LOCAL_COPIES_MIN)
-        {
-            let text = format!(
-                "Region {name} has only {copies} of {LOCAL_COPIES_MIN} replicas, so local quorums fail there while a \
-                 node is down."
+
+        // Without regions, a local quorum is local to a zone.
+        let may_span_sites = spans_regions || self.places.is_empty();
+        if may_span_sites && can_miss_remote_writes(r, w) {
+            warnings.push(
+                "A read can miss writes from another region or zone until they have been replicated. Writes to the same \
+                 key on both sides can become siblings. Give each client the endpoints of one side only."
+                    .to_owned(),
             );
-            warn([r, w].contains(&ConsistencyLevel::LocalQuorum), &text);
         }
-        warn(
-            is_spread && !is_local,
-            "Writes wait for other regions and can fail while a region is cut off. Use w=local-quorum to avoid this.",
-        );
-        let votes = r.count(n).zip(w.count(n)).map(|(r, w)| r + w);
-        warn(
-            votes.is_some_and(|votes| votes <= n.get()),
-            "R + W is not greater than N, so a read can miss an acknowledged write.",
-        );
-        let text = format!(
-            "A client that sends numeric R and W values is sure to read its own writes only if they add up to more \
-             than {}.",
-            n.get()
-        );
-        warn(n > self.before.bucket().n, &text);
-        let text = format!(
-            "A new linearizable bucket gets n={} and needs a majority of those replicas for every request. With two \
-             equal regions, it is unavailable while they are cut off from each other. Give it a smaller n to keep \
-             it in the first region.",
-            n.get()
-        );
-        warn(is_spread && n != self.before.bucket().n, &text);
-        let text = format!("The cluster has room for only {} of the {} replicas.", self.replicas(after), n.get());
-        warn(self.replicas(after) < n.get(), &text);
+
+        if spans_regions && writes_locally {
+            let loss = "If a region is lost, any writes that it has not yet replicated to another region are lost too.";
+            let conditions = "A conditional write still needs a majority of the replicas across all regions, unless \
+                              its bucket has conditions=regional.";
+            warnings.push(loss.to_owned());
+            warnings.push(conditions.to_owned());
+        }
+
+        if spans_regions && (reads_locally || writes_locally) {
+            for RegionCopies { name, copies } in &after.regions {
+                if *copies < LOCAL_COPIES_MIN {
+                    warnings.push(format!(
+                        "Region {name} has only {copies} of {LOCAL_COPIES_MIN} replicas, so local quorums fail there \
+                         while a node is down."
+                    ));
+                }
+            }
+        }
+
+        if spans_regions && !writes_locally {
+            let warning = "Writes wait for other regions and can fail while a region is cut off. Use w=local-quorum \
+                           to avoid this.";
+            warnings.push(warning.to_owned());
+        }
+
+        // A level that depends on the sites has no count.
+        if let Some(read_count) = r.count(n)
+            && let Some(write_count) = w.count(n)
+            && read_count + write_count <= n.get()
+        {
+            warnings.push("R + W is not greater than N, so a read can miss an acknowledged write.".to_owned());
+        }
         warnings
     }
 
-    fn of_strictness(&self) -> Option<String> {
+    /// Warnings about the new default N.
+    fn replication_factor_warnings(&self, after: &Copies) -> Vec<String> {
+        let old_n = self.before.bucket().n;
+        let n = self.after.bucket().n;
+        let spans_regions = after.regions.len() > 1;
+        let mut warnings = Vec::new();
+
+        if n > old_n {
+            warnings.push(format!(
+                "A client that sends numeric R and W values is sure to read its own writes only if they add up to more \
+                 than {}.",
+                n.get()
+            ));
+        }
+
+        if spans_regions && n != old_n {
+            warnings.push(format!(
+                "A new linearizable bucket gets n={} and needs a majority of those replicas for every request. With \
+                 two equal regions, it is unavailable while they are cut off from each other. Give it a smaller n to \
+                 keep it in the first region.",
+                n.get()
+            ));
+        }
+
+        let replicas = self.replicas(after);
+        if replicas < n.get() {
+            warnings.push(format!("The cluster has room for only {} of the {} replicas.", replicas, n.get()));
+        }
+        warnings
+    }
+
+    fn strictness_warning(&self) -> Option<String> {
         let effect = match (self.before.bucket().is_strict(), self.after.bucket().is_strict()) {
             (false, true) => "become strict: requests that currently get a Rondo-Warning will get a 400",
             (true, false) => "are no longer strict: requests with likely mistakes are accepted, with a Rondo-Warning",
@@ -121,7 +163,7 @@ impl Effects<'_> {
         Some(format!("Buckets that follow the default {effect}."))
     }
 
-    fn of_compatibility(&self) -> Option<String> {
+    fn compatibility_warning(&self) -> Option<String> {
         let after = self.after.compatibility(self.topology);
         if after == self.before.compatibility(self.topology) {
             return None;
@@ -140,27 +182,52 @@ impl Effects<'_> {
         Some(effect.into())
     }
 
-    fn of_fewer_copies(&self, before: &Copies, after: &Copies) -> Option<String> {
-        let (now, then) = (self.replicas(before), self.replicas(after));
-        (then < now)
-            .then(|| format!("Buckets with the default N keep {then} of their {now} replicas. The others are removed."))
+    fn fewer_replicas_warning(&self, before: &Copies, after: &Copies) -> Option<String> {
+        let now = self.replicas(before);
+        let then = self.replicas(after);
+        if then >= now {
+            return None;
+        }
+        Some(format!("Buckets with the default N keep {then} of their {now} replicas. The others are removed."))
     }
 }
 
-/// Other places can take a bucket that keeps its N out of a region.
-fn of_fewer_regions(AffectedBucket { name, before, after, .. }: &AffectedBucket) -> Option<String> {
-    let left = before.regions.iter().map(|region| region.name.as_str()).filter(|region| copies_in(after, region) == 0);
-    let left = Vec::from_iter(left).join(", ");
-    (!left.is_empty()).then(|| format!("Bucket {name} keeps n={}, so it loses its replicas in {left}.", after.n))
+/// Whether a local quorum lets a read miss a write that another site has acknowledged.
+fn can_miss_remote_writes(r: ConsistencyLevel, w: ConsistencyLevel) -> bool {
+    let misses_local_write = w == ConsistencyLevel::LocalQuorum && r != ConsistencyLevel::All;
+
+    let writes_to_every_site = matches!(w, ConsistencyLevel::All | ConsistencyLevel::EachQuorum);
+    let local_read_misses = r == ConsistencyLevel::LocalQuorum && !writes_to_every_site;
+
+    misses_local_write || local_read_misses
 }
 
-fn note(name: &str, bucket: &Bucket, after: &Copies) -> Option<String> {
+/// A bucket uses the first N replica slots, so new slots can take it out of a region even though its N stays the same.
+fn fewer_regions_warning(AffectedBucket { name, before, after, .. }: &AffectedBucket) -> Option<String> {
+    if after.n != before.n {
+        return None;
+    }
+
+    let regions_before = before.regions.iter().map(|region| region.name.as_str());
+    let left: Vec<&str> = regions_before.filter(|region| copies_in(after, region) == 0).collect();
+    let left = left.join(", ");
+    if left.is_empty() {
+        return None;
+    }
+    Some(format!("Bucket {name} keeps n={}, so it loses its replicas in {left}.", after.n))
+}
+
+/// Explains why a bucket does not follow all of the new defaults. `None` if it does.
+fn own_properties_note(name: &str, bucket: &Bucket, after: &Copies) -> Option<String> {
     let place = match &after.regions[..] {
         [only] => format!(", so it is in {} only", only.name),
         _ => String::new(),
     };
+    if bucket.is_linearizable() {
+        return Some(format!("is linearizable and keeps its N{place} (see rondo bucket convert)"));
+    }
+
     Some(match (bucket.state.has_own_n, bucket.state.has_own_levels) {
-        _ if bucket.is_linearizable() => format!("is linearizable and keeps its N{place} (see rondo bucket convert)"),
         (true, true) => {
             format!("has its own N, R and W{place}. To use the defaults: rondo bucket set {name} n=null r=null w=null")
         }
@@ -170,7 +237,8 @@ fn note(name: &str, bucket: &Bucket, after: &Copies) -> Option<String> {
     })
 }
 
-fn copies(bucket: &Bucket, places: &Places) -> Copies {
+/// A bucket's N, R and W, and its number of replicas in each region.
+fn copies_of(bucket: &Bucket, places: &Places) -> Copies {
     let regions = by_region(&places.of_bucket(bucket.n));
     Copies { n: bucket.n.get(), r: bucket.r.to_string(), w: bucket.w.to_string(), regions }
 }
@@ -180,5 +248,5 @@ fn by_region(places: &Places) -> Vec<RegionCopies> {
 }
 
 fn copies_in(copies: &Copies, region: &str) -> u8 {
-    copies.regions.iter().find(|it| it.name == region).map_or(0, |it| it.copies)
+    copies.regions.iter().find(|entry| entry.name == region).map_or(0, |entry| entry.copies)
 }
