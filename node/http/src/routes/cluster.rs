@@ -1,4 +1,7 @@
-//! `/v1/cluster`: the members, and how many replicas the partitions have.
+//! The read-only routes that show the state of the cluster.
+//!
+//! This file has `GET /v1/cluster`, on which `rondo status` is based: the members, how many replicas of each partition
+//! are available, and any problems. The other routes have a submodule each.
 
 pub(crate) mod events;
 pub(crate) mod health;
@@ -30,11 +33,14 @@ use crate::state::HttpState;
 pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let findings = state.service().overview().findings(&*state.view()?).await;
-    Ok(json(&checked(state, findings, &Client::of(&parts.extensions))?))
+
+    let client = Client::of(&parts.extensions);
+    Ok(json(&cluster_status(state, findings, &client)?))
 }
 
-/// The verdict of [`rondo_server::health`]. It names only what the client may know.
-pub(crate) fn checked(
+/// Runs the checks of [`rondo_server::health`] on `findings`, the problems that each member has found with itself. The
+/// result names only what the client may know.
+pub(crate) fn cluster_status(
     state: &HttpState,
     findings: BTreeMap<NodeId, Findings>,
     client: &Client,

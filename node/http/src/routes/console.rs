@@ -1,4 +1,7 @@
-//! `/ui/`: the console, a page that shows the cluster. It uses only the API that everyone has.
+//! `/ui/`: serves the console, a web application that shows and manages the cluster.
+//!
+//! Its files are in `node/http/ui`, and are compiled into the binary. The console runs in the browser and uses only the
+//! public API, so these routes serve nothing but static files.
 
 use http::HeaderValue;
 use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
@@ -10,11 +13,11 @@ use crate::request::query::{Query, SupportedParams};
 use crate::router::with_type;
 use crate::routes::{Call, HandlerResult};
 
-/// The page may load nothing from elsewhere, run no text as a script, and be in no frame.
+/// The content security policy. The page may not load from other origins, run inline scripts, or appear in a frame.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob: data:; \
                       connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// The names and the contents of files in `node/http/ui`.
+/// Builds a list of the names and contents of these files in `node/http/ui`.
 macro_rules! embedded {
     ($($name:literal)*) => { &[$(($name, include_str!(concat!("../../ui/", $name)))),*] };
 }
@@ -29,25 +32,31 @@ const FILES: &[(&str, &str)] = embedded! {
 
 /// `GET /ui/`
 pub(crate) async fn page(Call { parts, .. }: Call<'_>) -> HandlerResult {
-    file("index.html", parts)
+    serve_file("index.html", parts)
 }
 
-/// `GET /ui`. The page names its files by relative addresses, because a proxy may serve it under any path.
+/// `GET /ui`
+///
+/// The page refers to its files by relative URLs, because a proxy may serve it under any path. Without the trailing
+/// slash, the browser resolves them one directory higher, so they get the prefix `ui/`.
 pub(crate) async fn page_without_slash(Call { parts, .. }: Call<'_>) -> HandlerResult {
-    Ok(file("index.html", parts)?.map(|_| include_str!("../../ui/index.html").replace("=\"./", "=\"ui/").into()))
+    let mut response = serve_file("index.html", parts)?;
+    let html = include_str!("../../ui/index.html").replace("=\"./", "=\"ui/");
+    *response.body_mut() = html.into();
+    Ok(response)
 }
 
 /// `GET /ui/{file}`
 pub(crate) async fn part(Call { parts, rest, .. }: Call<'_>) -> HandlerResult {
-    file(&path::decode(rest)?, parts)
+    serve_file(&path::decode(rest)?, parts)
 }
 
-fn file(name: &str, parts: &Parts) -> HandlerResult {
+fn serve_file(name: &str, parts: &Parts) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    let found = FILES.iter().find(|(known, _)| *known == name);
-    let Some((_, content)) = found else {
+    let Some((_, content)) = FILES.iter().find(|(known, _)| *known == name) else {
         return Err(Problem::new(Kind::NoSuchRoute, format!("the console has no file {name}")));
     };
+
     let mut response = with_type(content_type(name), *content);
     response.headers_mut().extend([
         (CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY)),

@@ -1,17 +1,21 @@
-//! `GET /openapi.json`: a description of the interface for programs. `tests/tests/api/openapi.rs` and `make schemathesis`
-//! compare it with real responses.
+//! `GET /openapi.json`: the OpenAPI document, from which API clients can be generated. `tests/tests/api/openapi.rs` and
+//! `make schemathesis` compare it with real responses.
 //!
-//! Paths and methods come from the [`table`](super::table), and [`schemas`] from the types. The files `openapi/*.yaml` say
-//! the rest. They are OpenAPI, with these short forms:
+//! The document is built on the first request, from three sources: the paths and methods in the route
+//! [`table`](super::table), the [`schemas`] that are derived from Rust types, and the files `openapi/*.yaml`, which
+//! have everything else. Those files are OpenAPI with some shorthand, which this file expands:
 //!
-//! - `operations` has each route under its name in the table. `schemas`, `parameters` and `headers` are components. A
-//!   schema with the name of a derived one adds to it.
-//! - `$Name` refers to the component of the kind that belongs in its place.
-//! - `json` is the schema of a body of the type `application/json`.
-//! - `errors` names responses of `errors.yaml`. Those that follow from the row and from a body need no mention.
-//! - A HEAD is its GET without bodies. `head` has what differs otherwise.
+//! - The top-level key `operations` describes each route under the name of its handler in the table.
+//! - The top-level keys `schemas`, `parameters` and `headers` become components. A schema with the same name as a
+//!   derived schema is merged into it.
+//! - `$Name` is a reference to a component. Its position determines the kind: in `headers`, it refers to a header.
+//! - `json: SCHEMA` stands for a body of the type `application/json` with that schema.
+//! - An operation's `errors` lists responses from `errors.yaml`. Those that any route of its kind can have are added
+//!   automatically.
+//! - Every GET also gets a HEAD, which is the same without bodies. The key `head` has any further differences.
 //!
-//! The document is built of YAML values, which keep their order. Generated clients prefer the first content type.
+//! The document is built from YAML values rather than JSON values, because they keep their keys in order. The order
+//! matters: generated clients prefer the first content type, for example.
 
 mod schemas;
 
@@ -40,6 +44,9 @@ const FILES: [&str; 8] = [
     include_str!("openapi/errors.yaml"),
 ];
 
+/// The status of a response to a range request.
+const PARTIAL_CONTENT: u16 = 206;
+
 static DOCUMENT: LazyLock<Bytes> =
     LazyLock::new(|| serde_json::to_vec_pretty(&build()).expect("all keys are texts or numbers").into());
 
@@ -50,114 +57,204 @@ pub(crate) async fn document(Call { parts, .. }: Call<'_>) -> HandlerResult {
 }
 
 fn build() -> Value {
-    let types: Vec<_> = Kind::ALL.iter().map(|kind| kind.urn()).collect();
-    let mut document = yaml(json!({"info": {"version": env!("CARGO_PKG_VERSION")}}));
-    merge(&mut document, yaml(json!({"schemas": schemas::derived()})));
-    document["schemas"]["ProblemType"] = yaml(json!({"enum": types}));
-    FILES.iter().for_each(|file| merge(&mut document, serde_yaml_ng::from_str(file).expect("a test reads the files")));
-    let [operations, mut own, errors] = ["operations", "paths", "errors"].map(|name| take(&mut document, name));
+    let mut document = merged_sources();
+
+    // These keys are input for the steps below, and are not part of the result in this form.
+    let operations = take(&mut document, "operations");
+    let mut path_extras = take(&mut document, "paths");
+    let errors = take(&mut document, "errors");
+
     for path in PATHS {
-        let mut item = path_item(path, take(&mut own, path.template));
+        let mut item = path_item(path, take(&mut path_extras, path.template));
+        let mut has_operations = false;
         for route in path.routes {
             let id = format!("{:?}", route.handler);
-            // OpenAPI has no place for some routes, such as LOCK.
-            let Some(mut described) = operations.get(&id).cloned() else { continue };
-            let differences = take(&mut described, "head");
-            let head = (route.method == "GET").then(|| head(&id, described.clone(), differences));
-            described["operationId"] = id.into();
-            for (method, described) in [(route.method, Some(described)), ("HEAD", head)] {
-                let Some(described) = described else { continue };
-                item[method.to_lowercase()] = operation(route, described, &errors);
-                document["paths"][path.template] = item.clone();
+
+            // Some routes have no description, because OpenAPI cannot express them. The method LOCK is an example.
+            if let Some(description) = operations.get(&id) {
+                add_route(&mut item, route, id, description.clone(), &errors);
+                has_operations = true;
             }
         }
+        if has_operations {
+            document["paths"][path.template] = item;
+        }
     }
+
     for kind in ["securitySchemes", "parameters", "headers", "schemas", "links"] {
-        document["components"][kind] = take(&mut document, kind);
+        let components = take(&mut document, kind);
+        document["components"][kind] = components;
     }
-    document["components"]["responses"] = entries(errors).map(|(name, e)| (name, error(e))).collect::<Mapping>().into();
-    expand(&mut document, "");
+    let responses: Mapping = entries(errors).map(|(name, entry)| (name, error_response(entry))).collect();
+    document["components"]["responses"] = responses.into();
+
+    expand_shorthand(&mut document, "");
     document
 }
 
-/// `own` has the variables other than bucket and key.
-fn path_item(path: &Path, mut own: Value) -> Value {
-    let variables = [("{bucket}", "$Bucket"), ("{key}", "$Key")].into_iter();
-    let variables = variables.filter(|(name, _)| path.template.contains(name)).map(|(_, parameter)| parameter.into());
-    let all = variables.chain(items(take(&mut own, "parameters"))).chain(["$RequestId".into(), "$Traceparent".into()]);
-    own["parameters"] = all.collect();
-    own
+/// Merges the release's version, the derived schemas, the problem types and all YAML files into one value.
+fn merged_sources() -> Value {
+    let mut document = yaml(json!({"info": {"version": env!("CARGO_PKG_VERSION")}}));
+    merge(&mut document, yaml(json!({"schemas": schemas::derived()})));
+
+    let problem_types: Vec<_> = Kind::ALL.iter().map(|kind| kind.urn()).collect();
+    document["schemas"]["ProblemType"] = yaml(json!({"enum": problem_types}));
+
+    for file in FILES {
+        merge(&mut document, serde_yaml_ng::from_str(file).expect("a test reads the files"));
+    }
+    document
 }
 
-/// The HEAD that belongs to a GET. Ranges are only for GET (RFC 9110, 14.2).
-fn head(id: &str, mut head: Value, differences: Value) -> Value {
-    head["operationId"] = format!("head{}", id.trim_start_matches("get")).into();
-    head["summary"] = "Same as GET, without the body".into();
+/// A path's entry in the document, with the parameters that all its methods share, but no operations yet. `item` is
+/// what the YAML files say about the path. They declare its variables, other than the bucket and the key.
+fn path_item(path: &Path, mut item: Value) -> Value {
+    let mut parameters: Vec<Value> = Vec::new();
+    for (variable, parameter) in [("{bucket}", "$Bucket"), ("{key}", "$Key")] {
+        if path.template.contains(variable) {
+            parameters.push(parameter.into());
+        }
+    }
+    parameters.extend(items(take(&mut item, "parameters")));
+    parameters.push("$RequestId".into());
+    parameters.push("$Traceparent".into());
+
+    item["parameters"] = parameters.into();
+    item
+}
+
+/// Adds a route's operation to its path's entry. For a GET, it adds the HEAD too.
+fn add_route(item: &mut Value, route: &Route, id: String, mut description: Value, errors: &Value) {
+    let head_differences = take(&mut description, "head");
+    let mut head = None;
+    if route.method == "GET" {
+        head = Some(head_operation(&id, description.clone(), head_differences));
+    }
+
+    description["operationId"] = id.into();
+    item[route.method.to_lowercase()] = complete_responses(route, description, errors);
+    if let Some(head) = head {
+        item["head"] = complete_responses(route, head, errors);
+    }
+}
+
+/// Turns the description of a GET into that of its HEAD.
+fn head_operation(get_id: &str, mut operation: Value, differences: Value) -> Value {
+    operation["operationId"] = format!("head{}", get_id.trim_start_matches("get")).into();
+    operation["summary"] = "Same as GET, without the body".into();
+
+    // Ranges apply only to GET (RFC 9110, 14.2), so their parameters, errors and status are left out.
     for list in ["parameters", "errors"] {
-        if let Some(Value::Sequence(names)) = head.get_mut(list) {
+        if let Some(Value::Sequence(names)) = operation.get_mut(list) {
             names.retain(|name| !name.as_str().is_some_and(|name| name.ends_with("Range")));
         }
     }
-    for (status, mut response) in entries(take(&mut head, "responses")).filter(|(status, _)| *status != 206) {
-        ["content", "json", "links"].into_iter().for_each(|part| drop(take(&mut response, part)));
-        head["responses"][status] = response;
+    for (status, mut response) in entries(take(&mut operation, "responses")) {
+        if status == PARTIAL_CONTENT {
+            continue;
+        }
+        for body_key in ["content", "json", "links"] {
+            take(&mut response, body_key);
+        }
+        operation["responses"][status] = response;
     }
-    merge(&mut head, differences);
-    head
+
+    merge(&mut operation, differences);
+    operation
 }
 
-/// Adds the error responses.
-fn operation(route: &Route, mut operation: Value, errors: &Value) -> Value {
+/// Adds the error responses and the common headers to an operation. `errors` has the entries of `errors.yaml`.
+fn complete_responses(route: &Route, mut operation: Value, errors: &Value) -> Value {
+    let listed_errors = take(&mut operation, "errors");
+    let mut error_names = implied_errors(route, &operation);
+    if let Some(listed) = listed_errors.as_sequence() {
+        error_names.extend(listed.iter().filter_map(Value::as_str));
+    }
+
+    let mut responses: Vec<(Value, Value)> = Vec::new();
+    for (status, response) in entries(take(&mut operation, "responses")) {
+        responses.push((status, with_request_id(response)));
+    }
+    for name in error_names {
+        let status = status_of(&problem_kinds(&errors[name]));
+        responses.push((status.into(), format!("${name}").into()));
+    }
+
+    let can_warn = route.is_of_data() || matches!(route.handler, Handler::deleteBucket);
+    if can_warn {
+        for (_, response) in &mut responses {
+            // The other responses are only references.
+            if response.is_mapping() {
+                response["headers"]["Rondo-Warning"] = "$Warning".into();
+            }
+        }
+    }
+
+    // Of several responses with the same status, the last one wins. So a listed error replaces an implied one.
+    responses.sort_by_key(|(status, _)| status.as_u64());
+    operation["responses"] = Mapping::from_iter(responses).into();
+    operation
+}
+
+/// The names of the errors that follow from a route's row in the table, and from whether it takes a body.
+fn implied_errors(route: &Route, operation: &Value) -> Vec<&'static str> {
     let mut names = vec!["BadRequest", "TooLong", "HeadTooLarge"];
     if route.need != Need::Nothing {
         names.extend(["Unauthorized", "Forbidden", "Busy"]);
     }
-    // A later error with the same status takes the place of this one.
     if route.needs_cluster() {
         names.push("NotReady");
     }
     if operation.get("requestBody").is_some() {
         names.extend(["BodyStalled", "TooLarge"]);
     }
-    let own = take(&mut operation, "errors");
-    let named = names.into_iter().chain(own.as_sequence().into_iter().flatten().filter_map(Value::as_str));
-    let named = named.map(|name| (kinds(&errors[name])[0].parts().0.into(), format!("${name}").into()));
-    let described = entries(take(&mut operation, "responses")).map(|(status, one)| (status, with_request_id(one)));
-    let mut responses: Vec<(Value, Value)> = described.chain(named).collect();
-    if route.is_of_data() || matches!(route.handler, Handler::deleteBucket) {
-        for (_, response) in responses.iter_mut().filter(|(_, response)| response.is_mapping()) {
-            response["headers"]["Rondo-Warning"] = "$Warning".into();
-        }
-    }
-    responses.sort_by_key(|(status, _)| status.as_u64());
-    operation["responses"] = Mapping::from_iter(responses).into();
-    operation
+    names
 }
 
-/// The response for an entry of `errors.yaml`.
-fn error(mut error: Value) -> Value {
-    let kinds = kinds(&error);
-    let (status, types) = (kinds[0].parts().0, kinds.iter().map(|kind| kind.urn()).collect::<Vec<_>>());
-    let mut own =
+/// Turns an entry of `errors.yaml` into an OpenAPI response. Its body is a `Problem` that is restricted to the entry's
+/// status and problem types.
+fn error_response(mut entry: Value) -> Value {
+    let kinds = problem_kinds(&entry);
+    let status = status_of(&kinds);
+    let types: Vec<_> = kinds.iter().map(|kind| kind.urn()).collect();
+
+    let mut restriction =
         yaml(json!({"properties": {"status": {"type": "integer", "enum": [status]}, "type": {"enum": types}}}));
+    if entry.get("required").is_some() {
+        restriction["required"] = take(&mut entry, "required");
+    }
+
     let mut content = Value::Null;
-    for (name, to) in [("required", &mut own), ("example", &mut content)] {
-        if error.get(name).is_some() {
-            to[name] = take(&mut error, name);
-        }
+    if entry.get("example").is_some() {
+        content["example"] = take(&mut entry, "example");
     }
-    content["schema"]["allOf"] = vec!["$Problem".into(), own].into();
-    take(&mut error, "problems");
-    error["content"]["application/problem+json"] = content;
+    content["schema"]["allOf"] = vec!["$Problem".into(), restriction].into();
+
+    take(&mut entry, "problems");
+    entry["content"]["application/problem+json"] = content;
     if kinds[0].has_retry_after() {
-        error["headers"]["Retry-After"] = "$RetryAfter".into();
+        entry["headers"]["Retry-After"] = "$RetryAfter".into();
     }
-    with_request_id(error)
+    with_request_id(entry)
 }
 
-fn kinds(error: &Value) -> Vec<Kind> {
-    let kind = |name: Value| Kind::ALL.iter().copied().find(|kind| name == kind.parts().1);
-    items(error["problems"].clone()).map(|name| kind(name).expect("a test reads the names of problems")).collect()
+/// The kinds of problem that an entry of `errors.yaml` lists under `problems`.
+fn problem_kinds(entry: &Value) -> Vec<Kind> {
+    let mut kinds = Vec::new();
+    for listed in items(entry["problems"].clone()) {
+        let kind = Kind::ALL.iter().find(|kind| {
+            let (_status, name, _title) = kind.parts();
+            listed == name
+        });
+        kinds.push(*kind.expect("a test reads the names of problems"));
+    }
+    kinds
+}
+
+/// The HTTP status of an entry of `errors.yaml`, which is that of its first kind of problem.
+fn status_of(kinds: &[Kind]) -> u16 {
+    let (status, _name, _title) = kinds[0].parts();
+    status
 }
 
 fn with_request_id(mut response: Value) -> Value {
@@ -165,50 +262,96 @@ fn with_request_id(mut response: Value) -> Value {
     response
 }
 
-/// Writes out `json` and `$Name`. `kind` is the kind of component that belongs in this place.
-fn expand(part: &mut Value, kind: &str) {
+/// Expands `json` and `$Name` in a part of the document and in everything below it. `kind` is the kind of component
+/// that a reference in this position refers to, such as `headers`.
+fn expand_shorthand(part: &mut Value, kind: &str) {
     if part.get("json").is_some() {
-        part["content"]["application/json"]["schema"] = take(part, "json");
+        let schema = take(part, "json");
+        part["content"]["application/json"]["schema"] = schema;
     }
-    // Generated constructors take the required fields in this order. Derived schemas have them by name.
-    if let (Some(Value::Sequence(required)), true) = (part.get("required").cloned(), part.get("properties").is_some()) {
-        let mut properties: Vec<_> = entries(take(part, "properties")).collect();
-        properties.sort_by_key(|(name, _)| required.iter().position(|first| first == name).unwrap_or(usize::MAX));
-        part["properties"] = Mapping::from_iter(properties).into();
-    }
+    put_required_properties_first(part);
+
     match part {
-        Value::String(text) if text.strip_prefix('$').is_some_and(|name| name.starts_with(char::is_uppercase)) => {
-            *part = yaml(json!({"$ref": format!("#/components/{kind}/{}", &text[1..])}));
+        Value::String(text) => {
+            if let Some(name) = text.strip_prefix('$')
+                && name.starts_with(char::is_uppercase)
+            {
+                *part = yaml(json!({"$ref": format!("#/components/{kind}/{name}")}));
+            }
         }
-        Value::Sequence(items) => items.iter_mut().for_each(|item| expand(item, kind)),
-        Value::Mapping(members) => members.iter_mut().for_each(|(name, member)| match name.as_str() {
-            _ if kind == "schemas" => expand(member, kind),
-            Some(kind @ ("parameters" | "headers" | "links" | "responses" | "schemas")) => expand(member, kind),
-            Some("schema") => expand(member, "schemas"),
-            _ => expand(member, kind),
-        }),
+        Value::Sequence(items) => {
+            for item in items {
+                expand_shorthand(item, kind);
+            }
+        }
+        Value::Mapping(members) => {
+            for (key, member) in members.iter_mut() {
+                expand_shorthand(member, component_kind_below(key, kind));
+            }
+        }
         _ => {}
     }
 }
 
+/// The kind of component that references under `key` refer to. `outer` is the kind that applies around the key.
+fn component_kind_below<'a>(key: &'a Value, outer: &'a str) -> &'a str {
+    // A schema contains only schemas, even under a property with a name such as `headers`.
+    if outer == "schemas" {
+        return outer;
+    }
+
+    match key.as_str() {
+        Some(kind @ ("parameters" | "headers" | "links" | "responses" | "schemas")) => kind,
+        Some("schema") => "schemas",
+        _ => outer,
+    }
+}
+
+/// Puts a schema's required properties first, in the order of its list `required`. The constructors in generated
+/// clients take their arguments in the order of the properties, and derived schemas have them sorted by name.
+fn put_required_properties_first(schema: &mut Value) {
+    let Some(Value::Sequence(required)) = schema.get("required").cloned() else { return };
+    if schema.get("properties").is_none() {
+        return;
+    }
+
+    let mut properties: Vec<_> = entries(take(schema, "properties")).collect();
+    properties.sort_by_key(|(name, _)| required.iter().position(|listed| listed == name).unwrap_or(usize::MAX));
+    schema["properties"] = Mapping::from_iter(properties).into();
+}
+
+/// Merges mappings recursively. Any other value in `from`, except null, replaces the one in `into`.
 fn merge(into: &mut Value, from: Value) {
     match from {
-        Value::Mapping(_) if into.is_mapping() => entries(from).for_each(|(name, part)| merge(&mut into[name], part)),
+        Value::Mapping(members) if into.is_mapping() => {
+            for (key, member) in members {
+                merge(&mut into[key], member);
+            }
+        }
         Value::Null => {}
         _ => *into = from,
     }
 }
 
+/// Removes a key and returns its value, or null if there is none. The other keys keep their order.
 fn take(from: &mut Value, name: &str) -> Value {
     from.as_mapping_mut().and_then(|members| members.shift_remove(name)).unwrap_or_default()
 }
 
-fn entries(of: Value) -> impl Iterator<Item = (Value, Value)> {
-    if let Value::Mapping(members) = of { members } else { Mapping::new() }.into_iter()
+/// The keys and values of a mapping. Any other value has none.
+fn entries(value: Value) -> impl Iterator<Item = (Value, Value)> {
+    match value {
+        Value::Mapping(members) => members.into_iter(),
+        _ => Mapping::new().into_iter(),
+    }
 }
 
-fn items(of: Value) -> impl Iterator<Item = Value> {
-    if let Value::Sequence(items) = of { items } else { Vec::new() }.into_iter()
+/// The items of a sequence. Any other value has none.
+fn items(value: Value) -> Vec<Value> {
+    match value {
+        Value::Sequence(items) => items,
+        _ => Vec::new(),
+    }
 }
 
 fn yaml(json: serde_json::Value) -> Value {

@@ -1,4 +1,8 @@
-//! `/v1/events`: the event history of the cluster, as this node has noted it.
+//! `GET /v1/events`: the cluster's event history as this node has recorded it, newest first and a page at a time.
+//!
+//! An event records something that matters to operators, such as a member that went down or a completed backup. Its
+//! texts can name buckets, keys, access tokens and backup targets that the client may not know about. The history
+//! stores only the finished sentences, so those names are found in the text and removed from the response.
 
 use rondo_api::admin::{self, Events};
 use rondo_server::{Event, EventKind};
@@ -14,32 +18,42 @@ const PARAMS: SupportedParams = SupportedParams { values: &["limit", "before"], 
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
 
-/// `GET /v1/events`: newest first.
+/// `GET /v1/events`
 pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
-    let limit = query.get("limit").map(limit).transpose()?.unwrap_or(LIMIT_DEFAULT);
-    let before = query.get("before").map(before).transpose()?;
-    // One event more than the page has shows whether there is a next page.
+    let limit = match query.get("limit") {
+        Some(text) => parse_limit(text)?,
+        None => LIMIT_DEFAULT,
+    };
+    let before = query.get("before").map(parse_before).transpose()?;
+
+    // One extra event shows whether there is a next page.
     let mut events = state.service().history().newest(before, limit + 1);
+
     let client = Client::of(&parts.extensions);
     for event in &mut events {
+        // The range comes first, because the permission to see it depends on the bucket's real name.
         hide_range(event, |bucket| client.sees_keys(bucket));
         hide_bucket(event, |bucket| client.sees_bucket(bucket));
         hide_token(event, |token| client.sees_token(token));
-    }
-    if !client.sees_backups() {
-        events.iter_mut().filter(|event| event.kind == EventKind::Backup).for_each(hide_target);
+        if event.kind == EventKind::Backup && !client.sees_backups() {
+            hide_backup_target(event);
+        }
     }
     Ok(json(&page(events, limit)))
 }
 
+/// Replaces the name of a bucket that the client may not see.
 fn hide_bucket(event: &mut Event, is_shown: impl Fn(&str) -> bool) {
-    if let Some(name) = event.bucket_in_detail().filter(|name| !is_shown(&event.detail[name.clone()])) {
-        event.detail.replace_range(name, "(hidden)");
+    if let Some(name_span) = event.bucket_in_detail()
+        && !is_shown(&event.detail[name_span.clone()])
+    {
+        event.detail.replace_range(name_span, "(hidden)");
     }
 }
 
-/// `by` ends with `the token NAME` if the request had a token. Histories of all releases have only this text.
+/// Replaces the name of an access token that the client may not see. If the request behind an event had a token, `by`
+/// ends with `the token NAME`. This text is the only place in which any release records the token.
 fn hide_token(event: &mut Event, is_shown: impl Fn(&str) -> bool) {
     if let Some((before, name)) = event.by.rsplit_once("the token ")
         && !is_shown(name)
@@ -48,44 +62,66 @@ fn hide_token(event: &mut Event, is_shown: impl Fn(&str) -> bool) {
     }
 }
 
+/// Cuts off the key range of a bulk delete, unless the client may see the keys of that bucket.
 fn hide_range(event: &mut Event, sees_keys: impl Fn(&str) -> bool) {
-    if let Some((name, range)) = event.bucket_in_detail().zip(event.range_in_detail())
-        && !sees_keys(&event.detail[name])
+    if let Some(name_span) = event.bucket_in_detail()
+        && let Some(range_start) = event.range_in_detail()
+        && !sees_keys(&event.detail[name_span])
     {
-        event.detail.truncate(range);
+        event.detail.truncate(range_start);
     }
 }
 
-/// The detail of a backup is `NAME with COUNT keys in TARGET`.
-fn hide_target(Event { detail, .. }: &mut Event) {
-    detail.truncate(detail.find(" in ").unwrap_or(detail.len()));
+/// Cuts off the target of a backup, whose detail is `NAME with COUNT keys in TARGET`.
+fn hide_backup_target(event: &mut Event) {
+    if let Some(target_start) = event.detail.find(" in ") {
+        event.detail.truncate(target_start);
+    }
 }
 
+/// The first `limit` events. If there are more, `next` is the value of `before` for the following page.
 fn page(mut events: Vec<Event>, limit: usize) -> Events {
     let has_more = events.len() > limit;
     events.truncate(limit);
-    let next = events.last().filter(|_| has_more).map(|event| event.number);
-    Events { events: events.into_iter().map(shown).collect(), next }
+
+    let next = if has_more { events.last().map(|event| event.number) } else { None };
+    Events { events: events.into_iter().map(describe_event).collect(), next }
 }
 
-fn shown(event: Event) -> admin::Event {
+fn describe_event(event: Event) -> admin::Event {
     let Event { number, at_us, node, kind, subject, detail, by } = event;
-    let [subject, by] = [subject, by].map(|text| Some(text).filter(|text| !text.is_empty()));
-    admin::Event { number, at: rfc3339(at_us), node, kind: kind.to_string(), subject, detail, by }
+    admin::Event {
+        number,
+        at: rfc3339(at_us),
+        node,
+        kind: kind.to_string(),
+        subject: non_empty(subject),
+        detail,
+        by: non_empty(by),
+    }
 }
 
-fn limit(text: &str) -> Result<usize, Problem> {
-    let limit = number(text).and_then(|limit| usize::try_from(limit).ok()).filter(|l| (1..=LIMIT_MAX).contains(l));
-    limit.ok_or_else(|| Problem::parameter("limit", text, format!("1 to {LIMIT_MAX}")))
+fn non_empty(text: String) -> Option<String> {
+    if text.is_empty() { None } else { Some(text) }
 }
 
-fn before(text: &str) -> Result<u64, Problem> {
-    number(text).ok_or_else(|| Problem::parameter("before", text, "the `next` of an earlier page"))
+fn parse_limit(text: &str) -> Result<usize, Problem> {
+    match parse_digits(text).and_then(|number| usize::try_from(number).ok()) {
+        Some(limit @ 1..=LIMIT_MAX) => Ok(limit),
+        _ => Err(Problem::parameter("limit", text, format!("1 to {LIMIT_MAX}"))),
+    }
 }
 
-/// Parses digits. The standard library would accept a `+` before them.
-fn number(text: &str) -> Option<u64> {
-    text.bytes().all(|b| b.is_ascii_digit()).then(|| text.parse().ok())?
+fn parse_before(text: &str) -> Result<u64, Problem> {
+    parse_digits(text).ok_or_else(|| Problem::parameter("before", text, "the `next` of an earlier page"))
+}
+
+/// Parses a number that consists only of digits. `parse` alone would accept a leading `+`.
+fn parse_digits(text: &str) -> Option<u64> {
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok()
 }
 
 #[cfg(test)]
@@ -159,12 +195,15 @@ mod tests {
 
     #[test]
     fn parameters_are_whole_numbers_in_their_range() {
-        assert_eq!((limit("1").unwrap(), limit("1000").unwrap(), before("0").unwrap()), (1, 1_000, 0));
+        assert_eq!(
+            (parse_limit("1").unwrap(), parse_limit("1000").unwrap(), parse_before("0").unwrap()),
+            (1, 1_000, 0)
+        );
         for bad in ["0", "1001", "-1", "+1", "x", "99999999999999999999"] {
-            assert_eq!(limit(bad).unwrap_err().kind(), Kind::BadParameter, "{bad}");
+            assert_eq!(parse_limit(bad).unwrap_err().kind(), Kind::BadParameter, "{bad}");
         }
         for bad in ["-1", "+1", "x", "99999999999999999999"] {
-            assert_eq!(before(bad).unwrap_err().kind(), Kind::BadParameter, "{bad}");
+            assert_eq!(parse_before(bad).unwrap_err().kind(), Kind::BadParameter, "{bad}");
         }
     }
 }

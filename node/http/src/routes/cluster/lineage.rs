@@ -1,4 +1,11 @@
-//! Works out from the vector clocks of a key's replicas which version descends from which.
+//! Works out which versions of a key descend from which, for `GET /v1/replicas`.
+//!
+//! The input is each member's copy of the key. No history is stored, but a copy's vector clock shows which writes it
+//! has seen. If it has seen a write and no longer stores it, its versions have replaced that write. The versions that
+//! no copy has replaced are current, and if there are several, they are concurrent.
+//!
+//! The response refers to a write by a readable *label*, such as `n1@14:03:30.865382`: the node that coordinated the
+//! write, and the counter of its dot as a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,69 +14,110 @@ use rondo_api::versions::{self, Descent, Label, Lineage};
 use rondo_storage::versions::register::Round;
 use rondo_storage::versions::{ActorId, Dot, Object};
 
-/// The number of hex digits that stand for a storage instance whose node is not known.
+/// If the node of a storage instance is not known, a label shows this many hex digits of the instance's id instead.
 const INSTANCE_DIGITS: usize = 8;
 
 /// The storage instances in the vector clocks of these objects.
 pub(super) fn instances(objects: &[&Object]) -> BTreeSet<ActorId> {
-    objects.iter().flat_map(|object| clock(object)).map(|dot| dot.actor).collect()
+    objects.iter().flat_map(|object| clock_dots(object)).map(|dot| dot.actor).collect()
 }
 
-/// Relates the versions of these objects. `writers` has the name of the node behind each storage instance.
+/// Relates the versions in these copies of a key. `writers` has the name of the node behind each storage instance.
 pub(super) fn of(objects: &[&Object], writers: &BTreeMap<ActorId, String>) -> Lineage {
-    let stored: BTreeSet<Dot> = objects.iter().flat_map(|object| dots(object)).collect();
-    let mut ancestors_of: BTreeMap<BTreeSet<Dot>, BTreeSet<Dot>> = BTreeMap::new();
-    for object in objects {
-        // A replica that has seen a write and no longer stores it has replaced it.
-        let seen = objects.iter().flat_map(|other| seen_by(object, other)).chain(clock(object));
-        let own = dots(object);
-        let replaced: Vec<Dot> = seen.filter(|dot| !own.contains(dot)).collect();
-        ancestors_of.entry(own).or_default().extend(replaced);
-    }
+    let ancestors_of = ancestors_by_versions(objects);
+    let stored: BTreeSet<Dot> = objects.iter().flat_map(|object| version_dots(object)).collect();
     let replaced: BTreeSet<Dot> = ancestors_of.values().flatten().copied().collect();
     let current = &stored - &replaced;
 
-    let written = instances(objects);
-    let label = |dot: Dot| if written.contains(&dot.actor) { label(dot, writers) } else { at_time("merged", dot) };
-    let labels = |dots: &BTreeSet<Dot>| {
-        let mut oldest_first = Vec::from_iter(dots);
-        oldest_first.sort_by_key(|dot| dot.counter);
-        oldest_first.into_iter().map(|dot| label(*dot)).collect()
-    };
-    let labelled = |dot: &Dot| Label {
-        dot: versions::Dot { actor: dot.actor.to_string(), counter: dot.counter },
-        label: label(*dot),
-    };
-    ancestors_of.retain(|versions, ancestors| !versions.is_empty() && !ancestors.is_empty());
-    let descent = |(versions, ancestors)| Descent { versions: labels(versions), ancestors: labels(ancestors) };
-    Lineage {
-        labels: stored.union(&replaced).map(labelled).collect(),
-        descent: ancestors_of.iter().map(descent).collect(),
-        concurrent: if current.len() > 1 { labels(&current) } else { Vec::new() },
+    let labeller = Labeller { instances: instances(objects), writers };
+
+    let mut labels = Vec::new();
+    for &dot in stored.union(&replaced) {
+        labels.push(Label {
+            dot: versions::Dot { actor: dot.actor.to_string(), counter: dot.counter },
+            label: labeller.label(dot),
+        });
     }
+
+    let mut descent = Vec::new();
+    for (versions, ancestors) in &ancestors_of {
+        if !versions.is_empty() && !ancestors.is_empty() {
+            descent.push(Descent { versions: labeller.labels(versions), ancestors: labeller.labels(ancestors) });
+        }
+    }
+
+    let concurrent = if current.len() > 1 { labeller.labels(&current) } else { Vec::new() };
+    Lineage { labels, descent, concurrent }
+}
+
+/// Maps the set of versions that a copy stores to the writes that those versions have replaced. Copies with the same
+/// versions share an entry.
+fn ancestors_by_versions(objects: &[&Object]) -> BTreeMap<BTreeSet<Dot>, BTreeSet<Dot>> {
+    let mut ancestors_of: BTreeMap<BTreeSet<Dot>, BTreeSet<Dot>> = BTreeMap::new();
+    for object in objects {
+        // The writes that can be named are the versions in any copy, and the latest write of each actor in the clock.
+        let mut seen: BTreeSet<Dot> = objects.iter().flat_map(|other| seen_by(object, other)).collect();
+        seen.extend(clock_dots(object));
+
+        let stored = version_dots(object);
+        let replaced = &seen - &stored;
+        ancestors_of.entry(stored).or_default().extend(replaced);
+    }
+    ancestors_of
 }
 
 /// The versions of `other` that `object` has seen.
 fn seen_by(object: &Object, other: &Object) -> impl Iterator<Item = Dot> {
-    // The version of a merged document is not a write, so no vector clock contains it.
-    let has_document = other.is_document() && object.context.covers(&other.context);
-    dots(other).into_iter().filter(move |dot| has_document || object.context.contains(*dot))
+    // The version of a merged document is not a write, so no vector clock contains its dot. It counts as seen if all
+    // the writes that went into it have been seen.
+    let has_seen_document = other.is_document() && object.context.covers(&other.context);
+    version_dots(other).into_iter().filter(move |dot| has_seen_document || object.context.contains(*dot))
 }
 
-fn clock(object: &Object) -> impl Iterator<Item = Dot> {
+/// The entries of the object's vector clock: the latest write that it has seen from each actor.
+fn clock_dots(object: &Object) -> impl Iterator<Item = Dot> {
     object.context.actors().map(|(actor, counter)| Dot { actor, counter })
 }
 
-fn dots(object: &Object) -> BTreeSet<Dot> {
+/// The dots of the versions that the object stores.
+fn version_dots(object: &Object) -> BTreeSet<Dot> {
     object.siblings.iter().map(|sibling| sibling.dot).collect()
 }
 
-fn label(dot: Dot, writers: &BTreeMap<ActorId, String>) -> String {
+/// Makes the labels for the dots of one key.
+struct Labeller<'a> {
+    /// The storage instances in the key's vector clocks.
+    instances: BTreeSet<ActorId>,
+    writers: &'a BTreeMap<ActorId, String>,
+}
+
+impl Labeller<'_> {
+    fn label(&self, dot: Dot) -> String {
+        // A dot whose actor is in no vector clock belongs to a merged document.
+        if !self.instances.contains(&dot.actor) {
+            return at_time("merged", dot);
+        }
+        write_label(dot, self.writers)
+    }
+
+    /// The labels of these dots, oldest first.
+    fn labels(&self, dots: &BTreeSet<Dot>) -> Vec<String> {
+        let mut oldest_first = Vec::from_iter(dots);
+        oldest_first.sort_by_key(|dot| dot.counter);
+        oldest_first.into_iter().map(|dot| self.label(*dot)).collect()
+    }
+}
+
+fn write_label(dot: Dot, writers: &BTreeMap<ActorId, String>) -> String {
+    // In a linearizable bucket, the counter has the leader's round in its upper half and a sequence number below.
     if dot.actor == ActorId::REGISTER {
         return format!("round {} write {}", Round::of(dot).0, dot.counter as u32);
     }
-    let instance = dot.actor.to_string();
-    at_time(writers.get(&dot.actor).map_or(&instance[..INSTANCE_DIGITS], String::as_str), dot)
+
+    match writers.get(&dot.actor) {
+        Some(name) => at_time(name, dot),
+        None => at_time(&dot.actor.to_string()[..INSTANCE_DIGITS], dot),
+    }
 }
 
 /// A node's counter follows its clock in µs, so it is easiest to read as a time.
@@ -117,7 +165,7 @@ mod tests {
     #[test]
     fn a_write_without_a_known_node_still_has_a_label() {
         let unknown = Dot { actor: ActorId(0x20eb_759d_0000_0001), counter: 1_798_902_810_865_382 };
-        assert_eq!(label(unknown, &BTreeMap::new()), "20eb759d@15:13:30.865382");
-        assert_eq!(label(Round(3).dot(7), &BTreeMap::new()), "round 3 write 7");
+        assert_eq!(write_label(unknown, &BTreeMap::new()), "20eb759d@15:13:30.865382");
+        assert_eq!(write_label(Round(3).dot(7), &BTreeMap::new()), "round 3 write 7");
     }
 }

@@ -1,4 +1,7 @@
-//! `/v1/replicas`: what the disk of each member holds of a key. Repairs nothing.
+//! `GET /v1/replicas`: shows every member's stored copy of a key side by side, for debugging. It repairs nothing.
+//!
+//! Each copy has the same form as in `/v1/local`. The response also has the [`lineage`] of the versions, which says
+//! which of them descend from which. Its JSON is written straight into one buffer, because the copies can be large.
 
 use std::collections::BTreeMap;
 
@@ -14,37 +17,43 @@ use crate::request::path;
 use crate::request::query::{Query, SupportedParams};
 use crate::router::with_type;
 use crate::routes::admin::name_of;
-use crate::routes::cluster::inspection::{FORMS, read_within_budget};
+use crate::routes::cluster::inspection::{MEMORY_FACTOR, read_within_budget};
 use crate::routes::cluster::lineage;
 use crate::routes::cluster::local::LocalCopy;
 use crate::routes::kv::siblings::push;
 use crate::routes::{Call, HandlerResult};
 
+/// The copy of each member that has responded. A copy that exceeds the request's memory limit has only its size.
 type Copies = BTreeMap<NodeId, BoundedCopy>;
 
-/// One element of `replicas`.
-struct Replica {
+/// One element of the response's list `replicas`.
+struct MemberCopy {
     node: NodeId,
+    /// False for a member that has a copy although it is not one of the key's replicas.
     is_replica: bool,
-    /// `None` if the node did not answer.
+    /// `None` if the node did not respond.
     copy: Option<LocalCopy>,
 }
 
-/// `GET /v1/replicas/{bucket}/{key}`: the replicas in their order, then other members that hold something of the key.
+/// `GET /v1/replicas/{bucket}/{key}`: the replicas in their order, then other members that have a copy of the key.
 pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let key = path::key(rest)?;
     path::check_upgraded(state, key.bucket())?;
-    let (view, service) = (state.view()?, state.service());
+    let view = state.view()?;
+    let service = state.service();
 
     let read = |bytes_max| read_copies(service, &view, &key, bytes_max);
     let (copies, memory) = read_within_budget(state, &Client::of(&parts.extensions), read, total_bytes).await?;
 
-    // Base64 adds a third. A body that had to grow would exist twice for a moment.
+    // Base64 adds a third to the values. The buffer is allocated with room to spare, because growing it would briefly
+    // need its memory twice.
     let mut body = Vec::with_capacity(total_bytes(&copies) * 3 / 2);
 
-    let replicas = in_order(service, &view, &key, copies);
+    let replicas = decode_in_order(service, &view, &key, copies);
     let objects: Vec<_> = replicas.iter().filter_map(|replica| replica.copy.as_ref()?.object()).collect();
+
+    // The lineage labels each write with a node's name, but a vector clock has only the ids of storage instances.
     let writers = service.overview().writers(&view, lineage::instances(&objects)).await;
 
     body.push(b'{');
@@ -62,10 +71,12 @@ pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerRe
     Ok(with_type("application/json", budget::until_sent(memory, body)))
 }
 
+/// Asks all members for their copies. `bytes_max` is the total size for which the request has memory.
 async fn read_copies(service: &Service, view: &View, key: &Key, bytes_max: usize) -> Result<Copies, Problem> {
     let busy = || Problem::new(Kind::Refused(Reason::Queues), "this node is already inspecting too many keys");
     let copies = service.overview().copies(view, key, bytes_max).await.ok_or_else(busy)?;
 
+    // If the copies are larger, the caller reserves more memory and tries again, so the node must have that much.
     let bytes = total_bytes(&copies);
     if bytes > bytes_max {
         check_fits_in_node(bytes)?;
@@ -77,9 +88,12 @@ fn total_bytes(copies: &Copies) -> usize {
     copies.values().map(BoundedCopy::row_bytes).sum()
 }
 
-/// The budget lets one request at a time take any size. But all copies of a key that was written with more memory can exceed the node.
+/// Refuses copies that would need more than half of this node's memory.
+///
+/// The memory budget is no protection here, because it lets one request at a time take any size. If the key was written
+/// through nodes with more memory, all its copies together can exceed this node's memory.
 fn check_fits_in_node(bytes: usize) -> Result<(), Problem> {
-    if (FORMS * bytes) as u64 <= rondo_config::memory_bytes() / 2 {
+    if (MEMORY_FACTOR * bytes) as u64 <= rondo_config::memory_bytes() / 2 {
         return Ok(());
     }
 
@@ -91,26 +105,28 @@ fn check_fits_in_node(bytes: usize) -> Result<(), Problem> {
     Err(Problem::new(Kind::Refused(Reason::MemoryBudget), detail))
 }
 
-/// The replicas, and then the other members that hold something. The copies are within their limit together, so each is whole.
-fn in_order(service: &Service, view: &View, key: &Key, copies: Copies) -> Vec<Replica> {
-    let mut copies = BTreeMap::from_iter(copies.into_iter().filter_map(|(node, copy)| Some((node, copy.whole()?))));
+/// Decodes the copies, and lists the key's replicas first, followed by the other members that have a copy.
+fn decode_in_order(service: &Service, view: &View, key: &Key, copies: Copies) -> Vec<MemberCopy> {
+    // The copies together are within the memory limit by now, so every one of them is whole.
+    let mut copies: BTreeMap<NodeId, KeyCopy> =
+        copies.into_iter().filter_map(|(node, copy)| Some((node, copy.whole()?))).collect();
     let decode = |node, copy: KeyCopy| LocalCopy::new(service, key, node, &copy);
 
     let mut replicas = Vec::new();
     for &node in view.replicas(key.token(), service.replication(view, key.bucket())) {
         let copy = copies.remove(&node).map(|copy| decode(node, copy));
-        replicas.push(Replica { node, is_replica: true, copy });
+        replicas.push(MemberCopy { node, is_replica: true, copy });
     }
 
     for (node, copy) in copies {
         if copy.envelope.is_some() {
-            replicas.push(Replica { node, is_replica: false, copy: Some(decode(node, copy)) });
+            replicas.push(MemberCopy { node, is_replica: false, copy: Some(decode(node, copy)) });
         }
     }
     replicas
 }
 
-impl Replica {
+impl MemberCopy {
     fn push_json(&self, out: &mut Vec<u8>, view: &View, now_us: u64) {
         out.push(b'{');
         push(out, "node", &name_of(self.node, view.topology()));

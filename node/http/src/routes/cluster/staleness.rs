@@ -1,4 +1,8 @@
-//! `/v1/staleness`: an estimate of how stale reads are, and of how long requests wait for their replicas.
+//! `GET /v1/staleness`: helps an operator to choose R and W.
+//!
+//! For each combination of R and W, the response estimates the probability that a read sees a write of a given age. It
+//! also says how long requests wait for their replicas. The service computes both from the latencies that this node has
+//! measured, and this file converts its [`Report`] into the API's form.
 
 use rondo_api::{AgeProbability, Staleness, StalenessEstimate, TooFewSamples};
 use rondo_gossip::NodeInfo;
@@ -10,45 +14,64 @@ use crate::request::query::{Query, SupportedParams};
 use crate::router::json;
 use crate::routes::{Call, HandlerResult};
 
-/// `GET /v1/staleness`
+/// Scales for [`rounded`]: probabilities have four decimal places, and milliseconds have three.
+const PROBABILITY_SCALE: f64 = 1e4;
+const MILLISECONDS_SCALE: f64 = 1e3;
+
+/// `GET /v1/staleness`: for buckets with the N in `?n=`, or otherwise with the default N.
 pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     let query = Query::parse(parts.uri.query(), &SupportedParams { values: &["n"], flags: &[] })?;
-    let n = query.get("n").map(replicas).transpose()?.unwrap_or(state.service().buckets().defaults().n);
-    let report = state.service().staleness(n).await;
-    Ok(json(&body(&report, &state.service().members())))
+    let service = state.service();
+    let n = match query.get("n") {
+        Some(text) => parse_n(text)?,
+        None => service.buckets().defaults().n,
+    };
+
+    let report = service.staleness(n).await;
+    Ok(json(&describe_report(&report, &service.members())))
 }
 
-fn replicas(text: &str) -> Result<ReplicationFactor, Problem> {
-    let n = text.parse().ok().filter(|_| !text.starts_with('+')).and_then(|n| ReplicationFactor::new(n).ok());
-    n.ok_or_else(|| Problem::parameter("n", text, "1 to 9"))
+fn parse_n(text: &str) -> Result<ReplicationFactor, Problem> {
+    // `parse` alone would accept a leading `+`.
+    if !text.starts_with('+')
+        && let Ok(number) = text.parse()
+        && let Ok(n) = ReplicationFactor::new(number)
+    {
+        return Ok(n);
+    }
+    Err(Problem::parameter("n", text, "1 to 9"))
 }
 
-fn body(report: &Report, members: &[NodeInfo]) -> Staleness {
-    let name = |id| members.iter().find(|member| member.id == id).map(|member| member.name.clone());
-    let too_few =
-        report.too_few.iter().map(|&(id, samples)| TooFewSamples { id: id.to_string(), name: name(id), samples });
+fn describe_report(report: &Report, members: &[NodeInfo]) -> Staleness {
+    // These are the nodes for which there are too few measurements.
+    let mut too_few = Vec::new();
+    for &(id, samples) in &report.too_few {
+        let name = members.iter().find(|member| member.id == id).map(|member| member.name.clone());
+        too_few.push(TooFewSamples { id: id.to_string(), name, samples });
+    }
+
     Staleness {
         n: report.n,
         samples: report.samples,
         samples_needed: SAMPLES_MIN,
         since_seconds: report.window.as_secs(),
-        too_few: too_few.collect(),
-        estimates: report.estimates.iter().map(estimate_body).collect(),
+        too_few,
+        estimates: report.estimates.iter().map(describe_estimate).collect(),
         waits: report.waits.clone(),
     }
 }
 
-fn estimate_body(estimate: &Estimate) -> StalenessEstimate {
+fn describe_estimate(estimate: &Estimate) -> StalenessEstimate {
     let points = AGES_MS.into_iter().zip(estimate.p_consistent);
     StalenessEstimate {
         r: estimate.r,
         w: estimate.w,
-        p_consistent: points.map(|(t_ms, p)| AgeProbability { t_ms, p: rounded(p, 1e4) }).collect(),
-        t_999_ms: rounded(estimate.t_999_ms, 1e3),
+        p_consistent: points.map(|(t_ms, p)| AgeProbability { t_ms, p: rounded(p, PROBABILITY_SCALE) }).collect(),
+        t_999_ms: rounded(estimate.t_999_ms, MILLISECONDS_SCALE),
     }
 }
 
-/// Rounds to as many digits as are significant.
+/// Rounds to a multiple of `1 / scale`, so that the response does not show digits that mean nothing.
 fn rounded(value: f64, scale: f64) -> f64 {
     (value * scale).round() / scale
 }
@@ -66,7 +89,7 @@ mod tests {
         let estimate = Estimate { r: 1, w: 2, p_consistent, t_999_ms: 1.234_567 };
         let (window, too_few) = (Duration::from_millis(131_900), vec![(NodeId(1), 12)]);
         let report = Report { n: 3, samples: 12, window, too_few, estimates: vec![estimate], waits: Vec::new() };
-        let json = serde_json::to_value(body(&report, &[])).unwrap();
+        let json = serde_json::to_value(describe_report(&report, &[])).unwrap();
         assert_eq!(json["estimates"][0]["p_consistent"][0], serde_json::json!({"t_ms": 0.0, "p": 0.6667}));
         assert_eq!((&json["estimates"][0]["t_999_ms"], &json["since_seconds"]), (&1.235.into(), &131.into()));
         assert_eq!((&json["too_few"][0]["samples"], &json["too_few"][0]["name"]), (&12.into(), &().into()));

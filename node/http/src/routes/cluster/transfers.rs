@@ -1,4 +1,9 @@
-//! `/v1/transfers`: the partitions that move between members, and how far they are.
+//! `GET /v1/transfers`: the progress of the partitions that are moving after a membership change or a change of N.
+//!
+//! The response combines two sources. The topology says which partitions each member must receive or give up, and which
+//! of them have moved. The members report what they are doing at the moment: *copying* a partition of which they are
+//! becoming a replica, or *removing* one of which they no longer are. An *obstacle* is a reason why a partition is
+//! making no progress.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,47 +18,61 @@ use crate::router::json;
 use crate::routes::admin::name_of;
 use crate::routes::{Call, HandlerResult};
 
+/// The number of partitions that cannot move, by the member that receives them and the member that is down.
+type BlockedPartitions = BTreeMap<(NodeId, NodeId), usize>;
+
 /// `GET /v1/transfers`: asks every member, and waits for a second at most.
 pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    let transfers = state.service().admin().transfers().await;
+    let reports = state.service().admin().transfers().await;
+
     let view = state.view()?;
     let is_down = |node| view.liveness(node) == Liveness::Down;
-    Ok(json(&shown(view.topology(), &is_down, &transfers)))
+    Ok(json(&describe_transfers(view.topology(), &is_down, &reports)))
 }
 
-fn shown(topology: &Topology, is_down: &dyn Fn(NodeId) -> bool, transfers: &[MemberTransfers]) -> Transfers {
-    let answered = |id: NodeId| transfers.iter().any(|member| member.node == id);
-    let silent = topology.members().iter().filter(|member| member.role != Role::Lost && !answered(member.id));
+/// Builds the response from the reports of the members that have responded.
+fn describe_transfers(topology: &Topology, is_down: &dyn Fn(NodeId) -> bool, reports: &[MemberTransfers]) -> Transfers {
+    let has_reported = |id: NodeId| reports.iter().any(|report| report.node == id);
+    let silent = topology.members().iter().filter(|member| member.role != Role::Lost && !has_reported(member.id));
+
     Transfers {
-        active: transfers.iter().flat_map(|member| active(topology, member)).collect(),
-        queued: transfers.iter().map(|member| member.progress.waiting).sum(),
-        members: members(topology, is_down, transfers),
+        active: reports.iter().flat_map(|report| active_transfers(topology, report)).collect(),
+        queued: reports.iter().map(|report| report.progress.waiting).sum(),
+        members: progress_by_member(topology, is_down, reports),
         silent: silent.map(|member| member.name.clone()).collect(),
     }
 }
 
-fn active(topology: &Topology, member: &MemberTransfers) -> Vec<Transfer> {
-    let this = name_of(member.node, topology);
-    let copy = |partition: &PartitionProgress| Transfer {
-        from: partition.peer.map(|peer| name_of(peer, topology)),
-        to: Some(this.clone()),
-        phase: "filling".into(),
-        bytes_total: partition.bytes_expected(),
-        eta_seconds: eta_seconds(partition, &member.progress),
-        ..transfer(partition)
-    };
-    let removal = |partition: &PartitionProgress| Transfer {
-        from: Some(this.clone()),
-        to: partition.peer.map(|peer| name_of(peer, topology)),
-        phase: "removing".into(),
-        ..transfer(partition)
-    };
-    member.progress.receiving.iter().map(copy).chain(member.progress.leaving.iter().map(removal)).collect()
+/// The partitions that one member is copying, followed by those that it is removing.
+fn active_transfers(topology: &Topology, report: &MemberTransfers) -> Vec<Transfer> {
+    let member = name_of(report.node, topology);
+    let mut transfers = Vec::new();
+
+    for partition in &report.progress.receiving {
+        transfers.push(Transfer {
+            from: partition.peer.map(|peer| name_of(peer, topology)),
+            to: Some(member.clone()),
+            phase: "filling".into(),
+            bytes_total: partition.bytes_expected(),
+            eta_seconds: eta_seconds(partition, &report.progress),
+            ..common_fields(partition)
+        });
+    }
+
+    for partition in &report.progress.leaving {
+        transfers.push(Transfer {
+            from: Some(member.clone()),
+            to: partition.peer.map(|peer| name_of(peer, topology)),
+            phase: "removing".into(),
+            ..common_fields(partition)
+        });
+    }
+    transfers
 }
 
-/// What a copy and a removal have in common.
-fn transfer(partition: &PartitionProgress) -> Transfer {
+/// The fields that a copy and a removal have in common. The completed share is rounded to three decimal places.
+fn common_fields(partition: &PartitionProgress) -> Transfer {
     Transfer {
         partition: partition.partition.0,
         from: None,
@@ -63,11 +82,11 @@ fn transfer(partition: &PartitionProgress) -> Transfer {
         bytes_done: partition.bytes,
         bytes_total: None,
         eta_seconds: None,
-        obstacle: partition.obstacle.map(|why| obstacle(why).into()),
+        obstacle: partition.obstacle.map(|obstacle| obstacle_name(obstacle).into()),
     }
 }
 
-fn obstacle(obstacle: Obstacle) -> &'static str {
+fn obstacle_name(obstacle: Obstacle) -> &'static str {
     match obstacle {
         Obstacle::NoAnswer => "no-answer",
         Obstacle::NotInstalled => "not-installed",
@@ -76,27 +95,42 @@ fn obstacle(obstacle: Obstacle) -> &'static str {
     }
 }
 
-/// The partitions that a member copies at the same time share its rate.
+/// Estimates how much longer the copying of a partition will take. `progress` is that of the receiving member.
 fn eta_seconds(partition: &PartitionProgress, progress: &Progress) -> Option<u64> {
-    let bytes_left = partition.bytes_expected()?.saturating_sub(partition.bytes) as f64;
+    let bytes_left = partition.bytes_expected()?.saturating_sub(partition.bytes);
+    if progress.bytes_per_second == 0 {
+        return None;
+    }
+
+    // The partitions that a member copies at the same time share its rate.
     let copying = progress.receiving.iter().filter(|partition| partition.share < 1.0).count();
-    let rate = progress.bytes_per_second as f64;
-    (rate > 0.0).then(|| (bytes_left * copying as f64 / rate).ceil() as u64)
+    let seconds = bytes_left as f64 * copying as f64 / progress.bytes_per_second as f64;
+    Some(seconds.ceil() as u64)
 }
 
-fn members(
+/// The progress of each member that has partitions to move according to the topology, or reports that it is busy.
+fn progress_by_member(
     topology: &Topology,
     is_down: &dyn Fn(NodeId) -> bool,
-    transfers: &[MemberTransfers],
+    reports: &[MemberTransfers],
 ) -> Vec<MemberProgress> {
-    let (mut moves, absent) = (moves(topology), absent(topology, is_down));
-    for member in transfers.iter().filter(|member| is_busy(&member.progress)) {
-        moves.entry(member.node).or_default();
+    let mut moves = count_moves(topology);
+    for report in reports {
+        if is_busy(&report.progress) {
+            moves.entry(report.node).or_default();
+        }
     }
+
+    let blocked = blocked_by_down_members(topology, is_down);
     let idle = Progress::default();
-    let shown = moves.into_iter().map(|(id, moves)| {
-        let progress = transfers.iter().find(|member| member.node == id).map_or(&idle, |member| &member.progress);
-        MemberProgress {
+
+    let mut members = Vec::new();
+    for (id, counts) in moves {
+        let progress = match reports.iter().find(|report| report.node == id) {
+            Some(report) => &report.progress,
+            None => &idle,
+        };
+        members.push(MemberProgress {
             id: id.to_string(),
             name: name_of(id, topology),
             copying: progress.receiving.len(),
@@ -106,72 +140,97 @@ fn members(
             bytes_total: progress.bytes_expected,
             bytes_per_second: progress.bytes_per_second,
             eta_seconds: progress.time_left.as_ref().map(Duration::as_secs),
-            obstacles: obstacles(id, progress, &absent, topology),
-            ..moves
-        }
-    });
-    shown.collect()
+            obstacles: obstacles(id, progress, &blocked, topology),
+            ..counts
+        });
+    }
+    members
 }
 
-/// Counts the partitions that wait for a member that is down, by their receiver and by that member.
-fn absent(topology: &Topology, is_down: &dyn Fn(NodeId) -> bool) -> BTreeMap<(NodeId, NodeId), usize> {
-    let mut waiting: BTreeMap<_, usize> = BTreeMap::new();
-    let partitions = topology.next().map_or(0, |next| next.partitions().get());
-    let still_moves = |partition: &PartitionId| topology.placement(*partition, topology.n()).phase != Phase::New;
-    for handover in (0..partitions).map(PartitionId).filter(still_moves).flat_map(|p| topology.handovers(p)) {
-        let needed = handover.sources.iter().chain([&handover.receiver]);
-        if let Some(absent) = needed.copied().find(|node| is_down(*node)) {
-            *waiting.entry((handover.receiver, absent)).or_default() += 1;
+/// Counts the partitions that cannot finish moving, because their receiver or one of their sources is down.
+fn blocked_by_down_members(topology: &Topology, is_down: &dyn Fn(NodeId) -> bool) -> BlockedPartitions {
+    let mut blocked = BlockedPartitions::new();
+    let Some(next) = topology.next() else { return blocked };
+
+    for partition in (0..next.partitions().get()).map(PartitionId) {
+        if has_moved(topology, partition) {
+            continue;
+        }
+
+        // Here, a handover is a new replica together with the members that it copies from.
+        for handover in topology.handovers(partition) {
+            let needed = handover.sources.iter().chain([&handover.receiver]);
+            if let Some(down_member) = needed.copied().find(|node| is_down(*node)) {
+                *blocked.entry((handover.receiver, down_member)).or_default() += 1;
+            }
         }
     }
-    waiting
+    blocked
 }
 
-/// Counts the partitions that do not get on, by reason and by the other node. `absent`: see [`absent`].
+/// Whether the new replicas already serve the partition by themselves.
+fn has_moved(topology: &Topology, partition: PartitionId) -> bool {
+    topology.placement(partition, topology.n()).phase == Phase::New
+}
+
+/// Counts the partitions of one member that are making no progress, by the reason and by the other node involved.
 fn obstacles(
-    this: NodeId,
+    member: NodeId,
     progress: &Progress,
-    absent: &BTreeMap<(NodeId, NodeId), usize>,
+    blocked: &BlockedPartitions,
     topology: &Topology,
 ) -> Vec<MemberObstacle> {
-    let waiting = absent.iter().filter(|((receiver, _), _)| *receiver == this);
-    let mut counted: BTreeMap<_, usize> =
-        waiting.map(|((_, absent), partitions)| (("member-down", Some(*absent)), *partitions)).collect();
-    for partition in progress.receiving.iter().chain(&progress.leaving) {
-        if let Some(why) = partition.obstacle {
-            *counted.entry((obstacle(why), partition.peer)).or_default() += 1;
+    let mut counts: BTreeMap<(&str, Option<NodeId>), usize> = BTreeMap::new();
+    for (&(receiver, down_member), &partitions) in blocked {
+        if receiver == member {
+            counts.insert(("member-down", Some(down_member)), partitions);
         }
     }
-    let shown = counted.into_iter().map(|((obstacle, peer), partitions)| MemberObstacle {
+    for partition in progress.receiving.iter().chain(&progress.leaving) {
+        if let Some(obstacle) = partition.obstacle {
+            *counts.entry((obstacle_name(obstacle), partition.peer)).or_default() += 1;
+        }
+    }
+
+    let obstacles = counts.into_iter().map(|((obstacle, peer), partitions)| MemberObstacle {
         obstacle: obstacle.into(),
         node: peer.map(|peer| name_of(peer, topology)),
         partitions,
     });
-    shown.collect()
+    obstacles.collect()
 }
 
 fn is_busy(progress: &Progress) -> bool {
     progress.waiting > 0 || !progress.receiving.is_empty() || !progress.leaving.is_empty()
 }
 
-/// Counts the partitions that each member gets or gives up. Empty while nothing moves.
-fn moves(topology: &Topology) -> BTreeMap<NodeId, MemberProgress> {
+/// Counts the partitions that each member receives or gives up in the current change, and how many of them have moved.
+/// Only those four counts are set in the result, which is empty while nothing moves.
+fn count_moves(topology: &Topology) -> BTreeMap<NodeId, MemberProgress> {
     let mut moves: BTreeMap<NodeId, MemberProgress> = BTreeMap::new();
     let Some(next) = topology.next() else { return moves };
+
     for partition in (0..next.partitions().get()).map(PartitionId) {
-        let (old, new) = (topology.current().replicas(partition), next.replicas(partition));
-        let has_moved = usize::from(topology.placement(partition, topology.n()).phase == Phase::New);
-        let receivers: Vec<NodeId> = match topology.is_resize_pending(partition) {
-            true => topology.handovers(partition).iter().map(|handover| handover.receiver).collect(),
-            false => new.iter().copied().filter(|node| !old.contains(node)).collect(),
+        let old = topology.current().replicas(partition);
+        let new = next.replicas(partition);
+        let has_moved = has_moved(topology, partition);
+
+        // When a bucket's N grows, a node can need data although it is in both lists of replicas.
+        let receivers: Vec<NodeId> = if topology.is_resize_pending(partition) {
+            topology.handovers(partition).iter().map(|handover| handover.receiver).collect()
+        } else {
+            new.iter().copied().filter(|node| !old.contains(node)).collect()
         };
         for receiver in receivers {
-            let moves = moves.entry(receiver).or_default();
-            (moves.receives, moves.received) = (moves.receives + 1, moves.received + has_moved);
+            let counts = moves.entry(receiver).or_default();
+            counts.receives += 1;
+            counts.received += usize::from(has_moved);
         }
+
         for source in old.iter().filter(|node| !new.contains(node)) {
-            let moves = moves.entry(*source).or_default();
-            (moves.gives, moves.given) = (moves.gives + 1, moves.given + has_moved);
+            let counts = moves.entry(*source).or_default();
+            counts.gives += 1;
+            counts.given += usize::from(has_moved);
         }
     }
     moves
@@ -210,7 +269,7 @@ mod tests {
             time_left: Some(Duration::from_secs(60)),
             ..Progress::default()
         };
-        let shown = shown(&growing(), &|_| false, &[MemberTransfers { node: NodeId(4), progress }]);
+        let shown = describe_transfers(&growing(), &|_| false, &[MemberTransfers { node: NodeId(4), progress }]);
         let shown = serde_json::to_value(shown).unwrap();
         let expected = json!({"partition": 5, "from": "n2", "to": "n4", "phase": "filling", "share": 0.25,
             "bytes_done": 1_000, "bytes_total": 4_000, "eta_seconds": 60, "obstacle": null});
@@ -234,7 +293,7 @@ mod tests {
 
     #[test]
     fn a_new_member_gets_what_the_others_give_up() {
-        let members = members(&growing(), &|_| false, &[]);
+        let members = progress_by_member(&growing(), &|_| false, &[]);
         let new = members.iter().find(|member| member.name == "n4").unwrap();
         assert_eq!((new.receives, new.received, new.gives), (12, 0, 0));
         assert_eq!(members.iter().map(|member| member.gives).sum::<usize>(), 12);
@@ -263,7 +322,7 @@ mod tests {
 
     #[test]
     fn a_member_that_is_down_holds_the_new_one_up() {
-        let members = members(&growing(), &|node| node == NodeId(2), &[]);
+        let members = progress_by_member(&growing(), &|node| node == NodeId(2), &[]);
         let new = members.iter().find(|member| member.name == "n4").unwrap();
         let given = members.iter().find(|member| member.name == "n2").unwrap().gives;
         let expected = MemberObstacle { obstacle: "member-down".into(), node: Some("n2".into()), partitions: given };
@@ -275,7 +334,7 @@ mod tests {
         let (partitions, n) = (PartitionCount::new(16).unwrap(), ReplicationFactor::new(3).unwrap());
         let topology = Topology::bootstrap((1..=3).map(member).collect(), partitions, n).unwrap();
         let idle = (1..=3).map(|id| MemberTransfers { node: NodeId(id), progress: Progress::default() });
-        let shown = serde_json::to_value(shown(&topology, &|_| false, &idle.collect::<Vec<_>>())).unwrap();
+        let shown = serde_json::to_value(describe_transfers(&topology, &|_| false, &idle.collect::<Vec<_>>())).unwrap();
         assert_eq!(shown, json!({"active": [], "queued": 0, "members": [], "silent": []}));
     }
 }

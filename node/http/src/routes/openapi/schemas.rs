@@ -1,4 +1,7 @@
-//! The schemas that are derived from types.
+//! Derives the JSON schemas of the OpenAPI document from the Rust types of requests and responses.
+//!
+//! `schemars` generates them, and turns the types' doc comments into descriptions. A request is described as the server
+//! reads it, and a response as the server writes it. The body of a new route must be added to a list in [`derived`].
 
 use rondo_api::{admin, backup, buckets, listing, nodes, transfers, versions};
 use schemars::generate::SchemaSettings;
@@ -22,11 +25,12 @@ pub(super) fn derived() -> Map<String, Value> {
     let mut schemas = derive! {
         SchemaSettings::draft2020_12().for_deserialize(),
         changes::Join, changes::Leave, changes::Remove, changes::Replace, changes::Stay, changes::Weight, changes::Zone,
-        drain::DrainWanted, log::Level, recover::Recover, repair::RepairRequest, tokens::Wanted, upgrade::UpgradeWanted,
-        crate::routes::admin::Regions, losses::AcceptLoss,
+        drain::DrainWanted, log::Level, recover::Recover, repair::RepairRequest, tokens::TokenRequest,
+        upgrade::UpgradeWanted, crate::routes::admin::Regions, losses::AcceptLoss,
     };
+
     schemas.extend(derive! {
-        SchemaSettings::draft2020_12().for_serialize().with_transform(RecursiveTransform(as_written)),
+        SchemaSettings::draft2020_12().for_serialize().with_transform(RecursiveTransform(tighten_response)),
         rondo_api::AccessTokens, rondo_api::Cluster, rondo_api::Drained, rondo_api::Hints, rondo_api::KeyPlacement,
         rondo_api::NewAccessToken, rondo_api::Readiness, rondo_api::Repair, rondo_api::Staleness,
         admin::AcceptedChange, admin::Events, admin::Log, admin::PlannedChange, admin::RecoveryLosses,
@@ -41,19 +45,21 @@ pub(super) fn derived() -> Map<String, Value> {
 
 fn generator(mut settings: SchemaSettings) -> SchemaGenerator {
     settings.definitions_path = "/components/schemas".into();
-    settings.with_transform(RecursiveTransform(without_rust)).into_generator()
+    settings.with_transform(RecursiveTransform(remove_rust_details)).into_generator()
 }
 
-/// A response has no further members, and the defaults of its fields only serve readers of earlier releases.
-fn as_written(schema: &mut Schema) {
+/// Describes a response exactly as this release writes it: with no fields other than those listed, and without the
+/// defaults, which exist only so that a client can read the responses of earlier releases.
+fn tighten_response(schema: &mut Schema) {
     schema.remove("default");
     if schema.get("properties").is_some() && schema.get("additionalProperties").is_none() {
         schema.insert("additionalProperties".into(), false.into());
     }
 }
 
-/// Generators of clients do not know formats such as `uint16`. Comments have line ends in the middle of sentences.
-fn without_rust(schema: &mut Schema) {
+/// Removes what is specific to Rust: formats such as `uint16`, which client generators do not know, and the line breaks
+/// that doc comments have in the middle of sentences.
+fn remove_rust_details(schema: &mut Schema) {
     if schema.get("format").is_some_and(|format| format != "date-time") {
         schema.remove("format");
     }
