@@ -1,4 +1,8 @@
-//! What `/metrics` says about the whole cluster, as this node sees it at the moment.
+//! The metrics about the whole cluster, as this node sees it: members, partitions, health checks, regions, upgrades and
+//! transfers.
+//!
+//! These values are not counters that the node keeps. For each request to `/metrics`, [`ClusterMetrics::of`] takes a
+//! snapshot from the same sources as `/v1/cluster`, but without asking other nodes.
 
 use std::fmt;
 
@@ -19,8 +23,8 @@ const STATES: [&str; 5] = ["up", "suspect", "down", "joining", "leaving"];
 #[derive(Debug)]
 pub(crate) struct ClusterMetrics {
     is_ready: bool,
-    /// The members, and how many replicas the partitions have. `None` until this node knows its cluster: zeros would hide what
-    /// other nodes see.
+    /// The members, and how many replicas of the partitions are available. `None` until this node knows its cluster.
+    /// The metrics are then omitted, because zeros would hide what other nodes report.
     cluster: Option<(Vec<Member>, Partitions)>,
     /// What this node finds wrong with the cluster and with itself.
     advice: Vec<Advice>,
@@ -32,68 +36,100 @@ pub(crate) struct ClusterMetrics {
 }
 
 impl ClusterMetrics {
+    /// Takes the snapshot.
     pub(crate) fn of(state: &HttpState) -> Self {
         let service = state.service();
-        let checked = cluster::checked(state, service.overview().own_findings(), &Client::ANYONE).ok();
-        let regions = checked.iter().flat_map(|seen| seen.regions.clone()).collect();
-        let (cluster, advice) = checked.map(|seen| ((seen.members, seen.partitions), seen.advice)).unzip();
-        let is_ready = service.readiness() == Readiness::Ready;
-        let upgrade = service.view().map(|view| service.observer().upgrade(&view));
-        Self {
-            is_ready,
-            cluster,
-            advice: advice.unwrap_or_default(),
-            regions,
-            upgrade,
+        let status = cluster::cluster_status(state, service.overview().own_findings(), &Client::ANYONE);
+
+        let mut snapshot = Self {
+            is_ready: service.readiness() == Readiness::Ready,
+            cluster: None,
+            advice: Vec::new(),
+            regions: Vec::new(),
+            upgrade: service.view().map(|view| service.observer().upgrade(&view)),
             transfers: service.admin().own_transfers(),
             quota_ratio: service.usage().quotas().fullest().first().map_or(0.0, QuotaUse::ratio),
+        };
+        if let Ok(status) = status {
+            snapshot.cluster = Some((status.members, status.partitions));
+            snapshot.advice = status.advice;
+            snapshot.regions = status.regions;
         }
+        snapshot
+    }
+
+    /// Writes one gauge for each health check, which is 1 while the check finds a problem.
+    fn encode_checks(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let is_failing = |name| self.advice.iter().any(|advice| advice.check == name);
+        let checks = Check::ALL.iter().map(|&(name, _)| ([("check", name)], f64::from(is_failing(name))));
+        gauges(encoder, "check_failing", "1 while a check of rondo status finds a problem", None, checks)
+    }
+
+    fn encode_regions(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let mut by_region = |name, help, value: fn(&Region) -> f64| {
+            let values = self.regions.iter().map(|region| ([("region", region.name.as_str())], value(region)));
+            gauges(encoder, name, help, None, values)
+        };
+
+        by_region("region_places", "Owners that a key can have in a region", |region| region.places.into())?;
+        by_region("region_members", "Members of a region", |region| region.members as f64)?;
+        by_region("region_members_up", "Members of a region that are not down", |region| region.up as f64)?;
+        by_region("region_lag_seconds", "How far a region is behind this node", |region| region.lag_seconds as f64)
     }
 }
 
 impl Collector for ClusterMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let encoder = &mut encoder;
-        gauge(encoder, "ready", "1 if this node is ready for clients", None, f64::from(u8::from(self.is_ready)))?;
+        gauge(encoder, "ready", "1 if this node is ready for clients", None, f64::from(self.is_ready))?;
+
         let version = [([("version", env!("CARGO_PKG_VERSION"))], 1.0)];
         gauges(encoder, "build_info", "The release of this node", None, version)?;
-        if let Some((members, Partitions { all_owners, quorum, below_quorum, .. })) = &self.cluster {
-            let in_state = |state| members.iter().filter(|member| member.state == state).count() as f64;
-            let by_state = STATES.map(|state| ([("state", state)], in_state(state)));
-            gauges(encoder, "members", "Members of the cluster, by state", None, by_state)?;
-            let by_replicas = [("all", all_owners), ("quorum", quorum), ("below_quorum", below_quorum)];
-            let by_replicas = by_replicas.map(|(replicas, count)| ([("owners", replicas)], f64::from(*count)));
-            gauges(
-                encoder,
-                "partitions",
-                "Partitions of the cluster, by how many replicas are available",
-                None,
-                by_replicas,
-            )?;
-            let fails = |name| f64::from(self.advice.iter().any(|advice| advice.check == name));
-            let checks = Check::ALL.iter().map(|&(name, _)| ([("check", name)], fails(name)));
-            gauges(encoder, "check_failing", "1 while a check of rondo status finds a problem", None, checks)?;
+
+        if let Some((members, partitions)) = &self.cluster {
+            encode_members(encoder, members)?;
+            encode_partitions(encoder, partitions)?;
+            self.encode_checks(encoder)?;
         }
+
         gauge(encoder, "quota_used_ratio", "Share of its quota that the fullest bucket uses", None, self.quota_ratio)?;
-        let mut of_regions = |name, help, value: fn(&Region) -> f64| {
-            let values = self.regions.iter().map(|region| ([("region", region.name.as_str())], value(region)));
-            gauges(encoder, name, help, None, values)
-        };
-        of_regions("region_places", "Owners that a key can have in a region", |it| it.places.into())?;
-        of_regions("region_members", "Members of a region", |it| it.members as f64)?;
-        of_regions("region_members_up", "Members of a region that are not down", |it| it.up as f64)?;
-        of_regions("region_lag_seconds", "How far a region is behind this node", |it| it.lag_seconds as f64)?;
-        if let Some(Upgrade { cluster_version, highest_version, held, .. }) = self.upgrade {
-            let mut number = |name, help, value: u8| gauge(encoder, name, help, None, f64::from(value));
-            number("cluster_version", "The version of the formats and features in use", cluster_version)?;
-            number("cluster_version_highest", "The highest cluster version that this node knows", highest_version)?;
-            number("upgrade_held", "1 if only an operator raises the cluster version", held.into())?;
+        self.encode_regions(encoder)?;
+        if let Some(upgrade) = &self.upgrade {
+            encode_upgrade(encoder, upgrade)?;
         }
-        let Progress { receiving, waiting, leaving, .. } = &self.transfers;
-        let by_step = [("copying", receiving.len()), ("waiting", *waiting), ("removing", leaving.len())];
-        let by_step = by_step.map(|(step, count)| ([("step", step)], count as f64));
-        gauges(encoder, "transfer_partitions", "Partitions that this node gets or gives away", None, by_step)
+        encode_transfers(encoder, &self.transfers)
     }
+}
+
+fn encode_members(encoder: &mut DescriptorEncoder<'_>, members: &[Member]) -> fmt::Result {
+    let count_in = |state| members.iter().filter(|member| member.state == state).count();
+    let by_state = STATES.map(|state| ([("state", state)], count_in(state) as f64));
+    gauges(encoder, "members", "Members of the cluster, by state", None, by_state)
+}
+
+fn encode_partitions(encoder: &mut DescriptorEncoder<'_>, partitions: &Partitions) -> fmt::Result {
+    let Partitions { all_owners, quorum, below_quorum, .. } = partitions;
+    let counts = [("all", all_owners), ("quorum", quorum), ("below_quorum", below_quorum)];
+    let by_replicas = counts.map(|(available, count)| ([("owners", available)], f64::from(*count)));
+
+    let help = "Partitions of the cluster, by how many replicas are available";
+    gauges(encoder, "partitions", help, None, by_replicas)
+}
+
+fn encode_upgrade(encoder: &mut DescriptorEncoder<'_>, upgrade: &Upgrade) -> fmt::Result {
+    let Upgrade { cluster_version, highest_version, held, .. } = *upgrade;
+    let mut number = |name, help, value: u8| gauge(encoder, name, help, None, f64::from(value));
+
+    number("cluster_version", "The version of the formats and features in use", cluster_version)?;
+    number("cluster_version_highest", "The highest cluster version that this node knows", highest_version)?;
+    number("upgrade_held", "1 if only an operator raises the cluster version", held.into())
+}
+
+fn encode_transfers(encoder: &mut DescriptorEncoder<'_>, transfers: &Progress) -> fmt::Result {
+    let Progress { receiving, waiting, leaving, .. } = transfers;
+    let counts = [("copying", receiving.len()), ("waiting", *waiting), ("removing", leaving.len())];
+    let by_step = counts.map(|(step, count)| ([("step", step)], count as f64));
+    gauges(encoder, "transfer_partitions", "Partitions that this node gets or gives away", None, by_step)
 }
 
 #[cfg(test)]

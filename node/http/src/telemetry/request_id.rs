@@ -1,4 +1,19 @@
-//! Ids of requests and of writes.
+//! The ids of requests and of writes.
+//!
+//! A *request id* appears in `X-Request-Id`, in error responses and in the log. It serves only to find a request again.
+//!
+//! A *write id* is stored with the version that a write creates, and lets the replicas recognise a retry. Without an
+//! `Idempotency-Key`, it is random ([`RequestIds`]). With one, it is derived from that key and from the write's content
+//! ([`IdempotencyKey`]), so that every attempt gets the same id on any node:
+//!
+//! | bits | content |
+//! |---|---|
+//! | 63 | 1, to mark an id that comes from an `Idempotency-Key` |
+//! | 16 to 62 | a hash of the `Idempotency-Key` |
+//! | 0 to 15 | a hash of the value and the metadata |
+//!
+//! These hashes are too short to justify skipping a write, so a [`WriteName`] also has a 64-bit *fingerprint*. How the
+//! id is computed must not change, because the attempts of one write can reach nodes of different releases.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -18,12 +33,14 @@ use crate::telemetry::trace::TraceParent;
 
 pub(crate) const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
-/// It does not begin with `Rondo-`, because earlier releases refuse such headers if they do not know them.
+/// Marks a retry, and gives the milliseconds since the first attempt. The name does not begin with `Rondo-`, because
+/// earlier releases refuse such headers if they do not know them.
 const IDEMPOTENCY_AGE: HeaderName = HeaderName::from_static("idempotency-age");
-/// Says that the client has the answers to its earlier writes.
+/// Numbers the write within a named series. By that, the client says that it has the responses to the earlier writes of
+/// the series.
 const IDEMPOTENCY_SERIES: HeaderName = HeaderName::from_static("idempotency-series");
 
-/// Generates ids that no other request on any node has, except with a probability of 2⁻⁶⁴. One per worker.
+/// Generates ids that no other request on any node has, except with a probability of 2⁻⁶⁴. Each worker has its own.
 pub(crate) struct RequestIds {
     base: u64,
     next: AtomicU64,
@@ -35,7 +52,7 @@ impl RequestIds {
         Self { base, next: AtomicU64::new(0) }
     }
 
-    /// The next id: distinct for 2⁶⁴ calls, and unlike the ids before it.
+    /// The next number of a pseudo-random sequence, which does not repeat within 2⁶⁴ calls.
     pub(crate) fn number(&self) -> u64 {
         Random::nth(self.base, self.next.fetch_add(1, Ordering::Relaxed))
     }
@@ -55,23 +72,31 @@ impl RequestIds {
 
     /// The request's id: the client's `X-Request-Id`, or else the trace id, or else a new one.
     pub(crate) fn request_id_for(&self, headers: &HeaderMap, parent: Option<TraceParent<'_>>) -> String {
-        let own = headers.get(X_REQUEST_ID).and_then(visible);
-        own.or(parent.map(|parent| parent.trace_text)).map_or_else(|| self.request_id(), str::to_owned)
+        if let Some(id) = headers.get(X_REQUEST_ID).and_then(id_text) {
+            return id.to_owned();
+        }
+        match parent {
+            Some(parent) => parent.trace_text.to_owned(),
+            None => self.request_id(),
+        }
     }
 }
 
 /// Bit that is set in a write id if it comes from an `Idempotency-Key`.
 const IDEMPOTENT: u64 = 1 << 63;
 
-/// An `Idempotency-Key`, and what comes with it.
+/// A request's `Idempotency-Key`, together with the related headers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct IdempotencyKey {
+    /// A hash of the header's text.
     hash: u64,
-    /// The `Idempotency-Age` of a retry, and when that arrived.
+    /// The `Idempotency-Age` of a retry, and the time when this node read that header.
     age: Option<(Duration, Instant)>,
+    /// The `Idempotency-Series`.
     series: Option<Series>,
+    /// For a line of a batch, its position there.
     place: Option<LinePosition>,
-    /// A hash of what a retry must share with its first attempt, beside the value and the metadata.
+    /// A hash of whatever else a retry must share with its first attempt, apart from the value and the metadata.
     details: u64,
 }
 
@@ -81,40 +106,44 @@ impl IdempotencyKey {
         headers.get(IDEMPOTENCY_AGE).is_some_and(|age| !age.is_empty())
     }
 
-    /// Reads the header. `None` if there is none.
+    /// Reads `Idempotency-Key` and the related headers. `None` if the request has no key. An empty header counts as
+    /// absent.
     pub(crate) fn read(headers: &HeaderMap) -> Result<Option<Self>, Problem> {
-        const NAME: &str = "Idempotency-Key";
         let mut values = headers.get_all(IDEMPOTENCY_KEY).iter().filter(|value| !value.is_empty());
         let Some(value) = values.next() else { return Ok(None) };
-        let age = headers.get(IDEMPOTENCY_AGE).filter(|value| !value.is_empty());
-        let age = age.map(|age| {
-            let milliseconds = age.to_str().ok().and_then(|text| text.parse().ok());
-            milliseconds.ok_or_else(|| bad_age(age))
-        });
-        let age = age.transpose()?.map(|milliseconds| (Duration::from_millis(milliseconds), Instant::now()));
-        let series = headers.get(IDEMPOTENCY_SERIES).filter(|value| !value.is_empty()).map(read_series).transpose()?;
-        let shown = String::from_utf8_lossy(value.as_bytes());
-        match (visible(value), values.next()) {
-            (Some(text), None) => Ok(Some(Self { hash: xxh3_64(text.as_bytes()), age, series, ..Self::default() })),
-            (Some(_), Some(_)) => Err(Problem::parameter(NAME, &shown, "a single header with this name")),
-            (None, _) => Err(Problem::parameter(NAME, &shown, "1 to 128 characters of visible ASCII")),
+
+        let age = match headers.get(IDEMPOTENCY_AGE) {
+            Some(age) if !age.is_empty() => Some((read_age(age)?, Instant::now())),
+            _ => None,
+        };
+        let series = match headers.get(IDEMPOTENCY_SERIES) {
+            Some(series) if !series.is_empty() => Some(read_series(series)?),
+            _ => None,
+        };
+
+        let Some(text) = id_text(value) else {
+            return Err(invalid_header("Idempotency-Key", value, "1 to 128 characters of visible ASCII"));
+        };
+        if values.next().is_some() {
+            return Err(invalid_header("Idempotency-Key", value, "a single header with this name"));
         }
+        Ok(Some(Self { hash: xxh3_64(text.as_bytes()), age, series, ..Self::default() }))
     }
 
-    /// The key of a line in a batch that has this key.
+    /// Derives the key for one line of a batch from the batch's key, so that each line is a write of its own.
     pub(crate) fn of_line(self, index: usize) -> Self {
         Self { hash: xxh3_64(format!("{self}-{index}").as_bytes()), ..self }
     }
 
-    /// This key for a line in this place of its batch.
+    /// Records the position of the key's line in its batch.
     pub(crate) fn at(self, place: Option<LinePosition>) -> Self {
         Self { place, ..self }
     }
 
-    /// This key for a write with a further detail. Only the fingerprint tells it, because a first attempt may have gone to an
-    /// earlier release, which has made its id without that.
+    /// Adds a further detail that a retry must share with its first attempt. It changes only the fingerprint, because
+    /// the first attempt may have gone to an earlier release, which computes the id without the detail.
     pub(crate) fn with_detail(self, detail: u64) -> Self {
-        Self { details: xxh3_64([self.details, detail].map(u64::to_le_bytes).as_flattened()), ..self }
+        Self { details: hash_pair(self.details, detail), ..self }
     }
 
     pub(crate) fn hash(self) -> u64 {
@@ -125,62 +154,83 @@ impl IdempotencyKey {
         self.place
     }
 
-    /// The name of a renewal with this key. It does not depend on the value that an attempt finds, and is not taken for
-    /// another write with the same key.
+    /// The name of a TTL renewal with this key. It does not depend on the value that an attempt finds.
     pub(crate) fn of_renewal(self) -> WriteName {
-        Self { hash: !self.hash, ..Self::default() }.of(None, &Metadata::default())
+        // Inverting the hash keeps the renewal from being mistaken for another write with the same key.
+        let inverted = Self { hash: !self.hash, ..Self::default() };
+        inverted.of(None, &Metadata::default())
     }
 
-    /// The series of the write. All lines of a batch have the same number in it, because they are answered together.
+    /// The series of the write. All lines of a batch have the same number in it, because they share one response.
     pub(crate) fn series(self) -> Option<Series> {
         self.series
     }
 
-    /// The time since the first attempt, if the client has marked this one as a retry.
+    /// The time since the first attempt, if the client has marked this request as a retry.
     pub(crate) fn age(self) -> Option<Duration> {
         self.age.map(|(age, arrived)| age.saturating_add(arrived.elapsed()))
     }
 
-    /// The name of a write with this key. Versions with the same id count as one, so a client that repeats a write after
-    /// a lost response leaves one version. A part of the id comes from the content, so that the same key with another
-    /// value is detected.
+    /// The name of a write with this key and this content.
+    ///
+    /// Versions with the same id count as one, so a client that retries a write after a lost response leaves one
+    /// version. A part of the id comes from the content, so that reusing the key for another value is detected.
     pub(crate) fn of(self, value: Option<&Bytes>, metadata: &Metadata) -> WriteName {
-        let mut content = Xxh3::new();
-        let mut add = |part: &[u8]| {
-            content.update(&(part.len() as u64).to_le_bytes());
-            content.update(part);
-        };
-        [&metadata.content_type, &metadata.content_encoding].into_iter().for_each(|part| add(part));
-        for (name, value) in &metadata.user {
-            add(name);
-            add(value);
-        }
-        value.into_iter().for_each(|value| add(value));
+        let content = hash_content(value, metadata);
+
         let content_mask = (1 << Metadata::CONTENT_BITS) - 1;
-        let content = content.digest();
         let id = (self.hash & !content_mask) | (content & content_mask) | IDEMPOTENT;
-        let fingerprint = xxh3_64([self.hash, content ^ self.details].map(u64::to_le_bytes).as_flattened());
-        let [id, fingerprint] = [id, fingerprint].map(|hash| NonZeroU64::new(hash).unwrap_or(NonZeroU64::MIN));
-        WriteName { id, fingerprint }
+        let fingerprint = hash_pair(self.hash, content ^ self.details);
+
+        WriteName {
+            id: NonZeroU64::new(id).unwrap_or(NonZeroU64::MIN),
+            fingerprint: NonZeroU64::new(fingerprint).unwrap_or(NonZeroU64::MIN),
+        }
     }
 }
 
-/// What tells a write with an `Idempotency-Key` from others.
+/// Hashes a write's value and the metadata that the client has chosen.
+fn hash_content(value: Option<&Bytes>, metadata: &Metadata) -> u64 {
+    let mut hasher = Xxh3::new();
+
+    // Each part is preceded by its length, so that moving bytes from one part to the next changes the hash.
+    let mut add = |part: &[u8]| {
+        hasher.update(&(part.len() as u64).to_le_bytes());
+        hasher.update(part);
+    };
+
+    add(&metadata.content_type);
+    add(&metadata.content_encoding);
+    for (name, value) in &metadata.user {
+        add(name);
+        add(value);
+    }
+    if let Some(value) = value {
+        add(value);
+    }
+    hasher.digest()
+}
+
+fn hash_pair(first: u64, second: u64) -> u64 {
+    xxh3_64([first.to_le_bytes(), second.to_le_bytes()].as_flattened())
+}
+
+/// Identifies a write with an `Idempotency-Key`. All attempts of the write have the same name.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WriteName {
+    /// The write id, which is stored with the version.
     pub(crate) id: NonZeroU64,
-    /// See [`Receipt::fingerprint`](rondo_storage::versions::Receipt::fingerprint).
+    /// A full-length hash of the key and the content, which is stored in the write's
+    /// [receipt](rondo_storage::versions::Receipt::fingerprint).
     pub(crate) fingerprint: NonZeroU64,
 }
 
 impl WriteName {
-    /// This name for one kind of write. A PUT and a patch with the same body differ in nothing else. The id stays, because a
-    /// first attempt may have gone to an earlier release.
+    /// Mixes the kind of write into the fingerprint, because a PUT and a patch with the same body differ in nothing
+    /// else. The id stays the same, because the first attempt may have gone to an earlier release.
     pub(crate) fn of_kind(self, kind: u8) -> Self {
-        Self {
-            fingerprint: NonZeroU64::new(self.fingerprint.get() ^ u64::from(kind)).unwrap_or(self.fingerprint),
-            ..self
-        }
+        let mixed = self.fingerprint.get() ^ u64::from(kind);
+        Self { fingerprint: NonZeroU64::new(mixed).unwrap_or(self.fingerprint), ..self }
     }
 }
 
@@ -190,23 +240,35 @@ impl fmt::Display for IdempotencyKey {
     }
 }
 
+/// Parses `Idempotency-Series`, which has the form `NAME:NUMBER`.
 fn read_series(value: &HeaderValue) -> Result<Series, Problem> {
-    let parts = visible(value).and_then(|text| text.rsplit_once(':')).filter(|(name, _)| !name.is_empty());
-    let series = |(name, number): (&str, &str)| {
-        Some(Series { name: xxh3_64(name.as_bytes()) as u32, number: number.parse().ok()? })
+    if let Some(text) = id_text(value)
+        && let Some((name, number)) = text.rsplit_once(':')
+        && !name.is_empty()
+        && let Ok(number) = number.parse()
+    {
+        return Ok(Series { name: xxh3_64(name.as_bytes()) as u32, number });
+    }
+
+    let allowed = "a name, a colon and a number from 1 to 4294967295, such as f3a9c1d2e07b:12";
+    Err(invalid_header("Idempotency-Series", value, allowed))
+}
+
+/// Parses `Idempotency-Age`.
+fn read_age(value: &HeaderValue) -> Result<Duration, Problem> {
+    let Some(milliseconds) = value.to_str().ok().and_then(|text| text.parse().ok()) else {
+        let allowed = "the milliseconds since the first attempt as an integer, such as 6200";
+        return Err(invalid_header("Idempotency-Age", value, allowed));
     };
-    parts.and_then(series).ok_or_else(|| {
-        let allowed = "a name, a colon and a number from 1 to 4294967295, such as f3a9c1d2e07b:12";
-        Problem::parameter("Idempotency-Series", &String::from_utf8_lossy(value.as_bytes()), allowed)
-    })
+    Ok(Duration::from_millis(milliseconds))
 }
 
-fn bad_age(age: &HeaderValue) -> Problem {
-    let allowed = "the milliseconds since the first attempt as an integer, such as 6200";
-    Problem::parameter("Idempotency-Age", &String::from_utf8_lossy(age.as_bytes()), allowed)
+fn invalid_header(name: &str, value: &HeaderValue, allowed: &'static str) -> Problem {
+    Problem::parameter(name, &String::from_utf8_lossy(value.as_bytes()), allowed)
 }
 
-fn visible(value: &HeaderValue) -> Option<&str> {
+/// The text of a header, if it is valid as an id: 1 to 128 characters of visible ASCII.
+fn id_text(value: &HeaderValue) -> Option<&str> {
     value.to_str().ok().filter(|text| Trace::is_request_id(text))
 }
 

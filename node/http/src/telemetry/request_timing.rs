@@ -1,4 +1,7 @@
-//! Trace and timings of one request.
+//! Records where the time of one request went.
+//!
+//! The router creates a [`RequestTiming`] for each request, and the handler fills it in as it goes. The result appears
+//! in the response's `Server-Timing` header, and in the log if the request was slow.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +14,7 @@ use tracing::field::DisplayValue;
 /// What a handler records about a request for `Server-Timing` and the log.
 #[derive(Debug, Default)]
 pub(crate) struct RequestTiming {
-    /// The trace that all operations carry to the other nodes.
+    /// The client's trace context, which the request's operations carry to the other nodes.
     pub(crate) trace: Option<Arc<Trace>>,
     /// Time to read the upload.
     pub(crate) body: Option<Duration>,
@@ -24,7 +27,7 @@ pub(crate) struct RequestTiming {
 }
 
 impl RequestTiming {
-    /// Allocates nothing for a request without a trace.
+    /// `parent` is the client's span, if the request has a `traceparent`. Without one, this allocates nothing.
     pub(crate) fn new(parent: Option<SpanPosition>, request_id: &str) -> Self {
         let trace = parent.map(|SpanPosition { trace: trace_id, span: parent_id, flags }| {
             Arc::new(Trace { trace_id, parent_id, flags, request_id: request_id.into() })
@@ -32,12 +35,12 @@ impl RequestTiming {
         Self::of(trace)
     }
 
-    /// For one operation of a batch.
+    /// Starts a separate timing within an existing trace, such as for one line of a batch.
     pub(crate) fn of(trace: Option<Arc<Trace>>) -> Self {
         Self { trace, ..Self::default() }
     }
 
-    /// Adds what a slow read or write of the request waited for. A request can have several.
+    /// Appends the description of what a slow read or write waited for. One request can make several of those.
     pub(crate) fn add_steps(&mut self, steps: Option<Box<str>>) {
         self.steps = match (self.steps.take(), steps) {
             (Some(earlier), Some(later)) => Some(format!("{earlier}; then {later}").into()),
@@ -50,41 +53,54 @@ impl RequestTiming {
         self.trace.as_deref().map(tracing::field::display)
     }
 
-    /// The value of `Server-Timing`, in milliseconds with three decimals. `body` and `quorum` follow each other within
-    /// `total`. `store` is a part of `quorum`.
+    /// The value of `Server-Timing`, in milliseconds with three decimal places. Within `total`, `quorum` follows
+    /// `body`, and `store` is a part of `quorum`.
     pub(crate) fn server_timing(&self, total: Duration) -> HeaderValue {
         let mut text = TimingText { bytes: [0; TEXT_BYTES], len: 0 };
-        text.metric(b"total;dur=", total);
-        for (name, took) in
-            [(&b", body;dur="[..], self.body), (b", store;dur=", self.store), (b", quorum;dur=", self.quorum)]
-        {
-            took.inspect(|took| text.metric(name, *took));
+        text.push_metric(b"total;dur=", total);
+        if let Some(body) = self.body {
+            text.push_metric(b", body;dur=", body);
         }
+        if let Some(store) = self.store {
+            text.push_metric(b", store;dur=", store);
+        }
+        if let Some(quorum) = self.quorum {
+            text.push_metric(b", quorum;dur=", quorum);
+        }
+
         HeaderValue::from_bytes(&text.bytes[..text.len]).expect("names and digits are visible ASCII")
     }
 }
 
-/// Four names of up to 13 bytes, and four numbers of up to 17 digits and a point: more than a day in µs.
+/// Room for four metrics, each with a prefix of up to 13 bytes, and a number of up to 17 digits and a point.
 const TEXT_BYTES: usize = 4 * (13 + 18);
+/// Longer durations are shown as this many µs, which is about 50 days.
+const MICROS_MAX: u128 = u32::MAX as u128 * 1_000;
+/// The decimal places of the milliseconds.
+const DECIMALS: usize = 3;
 
+/// A buffer on the stack, in which `Server-Timing` is formatted without allocating.
 struct TimingText {
     bytes: [u8; TEXT_BYTES],
     len: usize,
 }
 
 impl TimingText {
-    fn metric(&mut self, name: &[u8], took: Duration) {
-        self.push(name);
-        let micros = took.as_micros().min(u128::from(u32::MAX) * 1_000) as u64;
+    /// Appends the prefix, and the duration in milliseconds.
+    fn push_metric(&mut self, prefix: &[u8], took: Duration) {
+        self.push(prefix);
+
+        // Write the digits of the microseconds from right to left. At least one must stand before the decimal point.
         let mut digits = [b'0'; 16];
-        let (mut rest, mut first) = (micros, digits.len());
-        // At least `0.000`: the decimal point is before the last three digits.
-        while rest > 0 || first > digits.len() - 4 {
+        let point = digits.len() - DECIMALS;
+        let mut first = digits.len();
+        let mut rest = took.as_micros().min(MICROS_MAX) as u64;
+        while rest > 0 || first >= point {
             first -= 1;
             digits[first] = b'0' + (rest % 10) as u8;
             rest /= 10;
         }
-        let point = digits.len() - 3;
+
         self.push(&digits[first..point]);
         self.push(b".");
         self.push(&digits[point..]);

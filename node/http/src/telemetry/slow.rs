@@ -1,4 +1,7 @@
-//! The log of slow requests. When many are slow, it has a sample of them.
+//! Logs slow requests, with the time that they spent on each step.
+//!
+//! [`log`] is called for every finished request and batch line. When many are slow at once, it logs only a sample, and
+//! each line says how many were omitted since the previous one.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,9 +13,9 @@ use crate::telemetry::metrics::Operation;
 use crate::telemetry::request_timing::RequestTiming;
 
 /// Shortest time between two lines of this log.
-const PAUSE: Duration = Duration::from_millis(100);
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// Logs a request on one object, a line of a batch or a transaction, if it was slow.
+/// Logs a request for a single object, a line of a batch or a transaction, if it was slow.
 pub(crate) fn log(
     state: &HttpState,
     request_id: &str,
@@ -21,13 +24,18 @@ pub(crate) fn log(
     took: Duration,
     timing: &RequestTiming,
 ) {
+    // Other requests, such as listings, can take long even when nothing is wrong.
     if !operation.is_of_one_object() && operation != Operation::Transaction {
         return;
     }
+
     let now = || state.service().now();
     state.shared.slow.note(took, now, |omitted| {
-        let (operation, steps) = (operation.name(), timing.steps.as_deref());
-        let (trace, upload, quorum) = (timing.trace_text(), timing.body, timing.quorum);
+        let operation = operation.name();
+        let steps = timing.steps.as_deref();
+        let trace = timing.trace_text();
+        let upload = timing.body;
+        let quorum = timing.quorum;
         tracing::warn!(request_id, trace, operation, status, ?took, ?upload, ?quorum, steps, omitted, "slow request");
     });
 }
@@ -35,10 +43,11 @@ pub(crate) fn log(
 /// Decides which slow requests are logged.
 #[derive(Debug)]
 pub(crate) struct SlowLog {
-    /// From when on a request is slow. `None`: never.
+    /// A request that takes at least this long is slow. `None` turns the log off.
     limit: Option<Duration>,
     /// When the next line may be written, in µs since the process started.
     next_us: AtomicU64,
+    /// The number of slow requests that have not been logged since the last line.
     omitted: AtomicU64,
 }
 
@@ -47,16 +56,23 @@ impl SlowLog {
         Self { limit, next_us: AtomicU64::new(0), omitted: AtomicU64::new(0) }
     }
 
-    /// Calls `write` if a request that took this long is to be logged, with the number of those that were omitted before.
+    /// Calls `write` if a request that took this long is to be logged, and passes it the number of omitted requests.
+    /// `now` is a function so that a fast request does not read the clock.
     pub(crate) fn note(&self, took: Duration, now: impl FnOnce() -> Now, write: impl FnOnce(u64)) {
-        if self.limit.is_none_or(|limit| took < limit) {
+        let is_slow = self.limit.is_some_and(|limit| took >= limit);
+        if !is_slow {
             return;
         }
+
+        // If several workers find that a line is due, only the one that advances `next_us` writes it.
         let now_us = now().as_micros() as u64;
-        let is_due = |next: u64| (now_us >= next).then_some(now_us + PAUSE.as_micros() as u64);
-        match self.next_us.try_update(Ordering::Relaxed, Ordering::Relaxed, is_due) {
-            Ok(_) => write(self.omitted.swap(0, Ordering::Relaxed)),
-            Err(_) => drop(self.omitted.fetch_add(1, Ordering::Relaxed)),
+        let advance_if_due = |next_us: u64| (now_us >= next_us).then_some(now_us + INTERVAL_MIN.as_micros() as u64);
+        let may_write = self.next_us.try_update(Ordering::Relaxed, Ordering::Relaxed, advance_if_due).is_ok();
+
+        if may_write {
+            write(self.omitted.swap(0, Ordering::Relaxed));
+        } else {
+            self.omitted.fetch_add(1, Ordering::Relaxed);
         }
     }
 }

@@ -1,4 +1,14 @@
-//! Reads `traceparent` (W3C Trace Context, section 3.2). A malformed header is ignored. Rondo never creates one.
+//! Reads the `traceparent` header, with which a client makes its request a part of a distributed trace (W3C Trace
+//! Context, section 3.2). The router reads it for every request. A malformed header is ignored, and Rondo never
+//! creates one.
+//!
+//! ```text
+//! 00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01
+//! ^  ^ trace id                       ^ parent id      ^ flags
+//! version
+//! ```
+
+use std::ops::Range;
 
 use http::{HeaderMap, HeaderValue};
 use rondo_traces::SpanPosition;
@@ -9,12 +19,19 @@ pub(crate) struct TraceParent<'a> {
     /// The trace id as it was sent: 32 hex digits.
     pub(crate) trace_text: &'a str,
     pub(crate) trace_id: u128,
+    /// The id of the client's span.
     pub(crate) parent_id: u64,
     pub(crate) flags: u8,
 }
 
-/// Length of version, trace id, parent id and flags, with the dashes between them.
-const BYTES: usize = 2 + 1 + 32 + 1 + 16 + 1 + 2;
+// The positions of the fields in the header. A dash separates each from the next.
+const VERSION: Range<usize> = 0..2;
+const TRACE_ID: Range<usize> = 3..35;
+const PARENT_ID: Range<usize> = 36..52;
+const FLAGS: Range<usize> = 53..55;
+
+/// The version that the standard forbids.
+const INVALID_VERSION: u128 = 0xff;
 
 impl<'a> TraceParent<'a> {
     pub(crate) fn read(headers: &'a HeaderMap) -> Option<Self> {
@@ -23,30 +40,43 @@ impl<'a> TraceParent<'a> {
         if values.next().is_some() { None } else { Self::parse(value) }
     }
 
-    /// The place of the client's span.
+    /// The position of the client's span in its trace.
     pub(crate) fn place(self) -> SpanPosition {
         SpanPosition { trace: self.trace_id, span: self.parent_id, flags: self.flags }
     }
 
-    /// Version 0 ends after these fields. A later version may have more of them. Version 255 is invalid.
     fn parse(value: &'a HeaderValue) -> Option<Self> {
         let text = value.to_str().ok()?;
-        let (known, rest) = text.split_at_checked(BYTES)?;
-        let version = hex(known.get(..2)?)?;
-        let ends = rest.is_empty() || (version != 0 && rest.starts_with('-'));
-        let dashes = [2, 35, 52].iter().all(|&at| known.as_bytes()[at] == b'-');
-        let trace_text = known.get(3..35)?;
-        let (trace_id, parent_id) = (hex(trace_text)?, hex(known.get(36..52)?)? as u64);
-        let flags = hex(known.get(53..)?)? as u8;
-        let valid = ends && dashes && version != 0xff && trace_id != 0 && parent_id != 0;
-        valid.then_some(Self { trace_text, trace_id, parent_id, flags })
+        let (fields, rest) = text.split_at_checked(FLAGS.end)?;
+        let has_dashes = [VERSION.end, TRACE_ID.end, PARENT_ID.end].iter().all(|&at| fields.as_bytes()[at] == b'-');
+        if !has_dashes {
+            return None;
+        }
+
+        // Version 0 ends after the flags. A later version may have further fields.
+        let version = hex(fields.get(VERSION)?)?;
+        let has_valid_end = rest.is_empty() || (version != 0 && rest.starts_with('-'));
+        if version == INVALID_VERSION || !has_valid_end {
+            return None;
+        }
+
+        let trace_text = fields.get(TRACE_ID)?;
+        let trace_id = hex(trace_text)?;
+        let parent_id = hex(fields.get(PARENT_ID)?)? as u64;
+        let flags = hex(fields.get(FLAGS)?)? as u8;
+
+        // The standard forbids ids that are all zeros.
+        if trace_id == 0 || parent_id == 0 {
+            return None;
+        }
+        Some(Self { trace_text, trace_id, parent_id, flags })
     }
 }
 
 /// Parses hex digits. The standard allows only lower case.
 fn hex(digits: &str) -> Option<u128> {
-    let fits = digits.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-    if fits { u128::from_str_radix(digits, 16).ok() } else { None }
+    let is_lower_hex = digits.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
+    if is_lower_hex { u128::from_str_radix(digits, 16).ok() } else { None }
 }
 
 #[cfg(test)]
