@@ -1,4 +1,14 @@
-//! The router: gives each request an id, does what the row of its route says, and counts it.
+//! The router, which does everything that all requests have in common.
+//!
+//! A connection calls [`Http::answer`] for each request that hyper has parsed. The router then:
+//!
+//! 1. looks up the request's route in the [table](crate::routes::table), and gives the request an id;
+//! 2. checks the common headers and the access token, and admits the request unless the node is overloaded;
+//! 3. runs the route's handler, and turns a [`Problem`] or a panic into an error response;
+//! 4. adds the common response headers, and records the request in the logs and metrics.
+//!
+//! [`RareHeaders`] is an optimisation: one pass tells whether a request has any of the rarely used headers. For most
+//! requests it has none, and `rare.among(headers)` then returns an empty map, in which a lookup is cheaper.
 
 use std::io;
 use std::net::SocketAddr;
@@ -24,7 +34,7 @@ use crate::admission::Permit;
 use crate::auth::audit::{AuditNote, AuditedRequest};
 use crate::auth::{access, cluster, cross_origin, hosts, proxies};
 use crate::connection::unread_body::{self, RequestBody, UnreadBody};
-use crate::mistake::Mistakes;
+use crate::mistake::{Mistakes, Warning};
 use crate::problem::{Kind, Problem};
 use crate::request::rare_headers::RareHeaders;
 use crate::request::{aliases, body, min_version, path, restoring, write_headers};
@@ -48,7 +58,7 @@ const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 pub(crate) type Body = Either<Full<Bytes>, Stream>;
 pub(crate) type Stream = UnsyncBoxBody<Bytes, io::Error>;
 
-/// Hides the type of a body.
+/// Erases the type of a body, so that different kinds of body can be sent as a [`Stream`].
 pub(crate) fn boxed(body: impl hyper::body::Body<Data = Bytes, Error = BoxError> + Send + 'static) -> Stream {
     body.map_err(io::Error::other).boxed_unsync()
 }
@@ -79,21 +89,31 @@ impl Http {
         if let Some(mistake) = path::drop_last_slash(&mut request) {
             Mistakes::add(request.extensions_mut(), mistake);
         }
+
         let found = Found::of(request.method(), request.uri().path());
         AuditedRequest::begin(&mut request, client, found.audit());
+
         let headers = request.headers();
-        let cross_origin = self.state.shared.cross_origin.as_ref().filter(|_| headers.contains_key(ORIGIN));
-        let is_long = matches!(found.metric(), Operation::List | Operation::Batch | Operation::Transaction);
-        let compresses = is_long && headers.contains_key(ACCEPT_ENCODING);
-        if cross_origin.is_none() && !compresses {
+        let cors_layer = match &self.state.shared.cross_origin {
+            Some(layer) if headers.contains_key(ORIGIN) => Some(layer),
+            _ => None,
+        };
+        let may_be_long = matches!(found.metric(), Operation::List | Operation::Batch | Operation::Transaction);
+        let compresses = may_be_long && headers.contains_key(ACCEPT_ENCODING);
+
+        // Most requests need neither layer.
+        if cors_layer.is_none() && !compresses {
             return Box::pin(self.answer_uncompressed(request, found));
         }
+
+        // CORS wraps compression, which wraps the handler.
         Box::pin(async move {
             let plain = |request| async { self.answer_uncompressed(request, found).await.map(boxed) };
             let compressed = |request| async {
                 if compresses { compress::compressed(request, plain).await } else { plain(request).await }
             };
-            let response = match cross_origin {
+
+            let response = match cors_layer {
                 Some(layer) => cross_origin::answered(layer, request, compressed).await,
                 None => compressed(request).await,
             };
@@ -102,83 +122,114 @@ impl Http {
     }
 
     async fn answer_uncompressed(&self, request: Request<Incoming>, found: Found) -> Response<Body> {
-        let (began, rare) = (Instant::now(), RareHeaders::of(request.headers()));
+        let began = Instant::now();
+        let rare = RareHeaders::of(request.headers());
+        let operation = found.metric();
+
+        // Identify the request, and continue the client's trace if it has sent one.
         let parent = TraceParent::read(rare.among(request.headers()));
         let id = self.state.ids().request_id_for(rare.among(request.headers()), parent);
-        let operation = found.metric();
-        let begin_span = || Span::begin(operation.name(), parent.map(TraceParent::place));
-        let mut span = operation.is_of_objects().then(begin_span).flatten().map(Box::new);
-        let place = span.as_deref().map(Span::place).or(parent.map(TraceParent::place));
-        let mut timing = RequestTiming::new(place, &id);
-        let audited = request.extensions().get::<Arc<AuditedRequest>>().cloned();
+        let mut span = begin_span(operation, parent);
+        let trace_position = span.as_deref().map(Span::place).or(parent.map(TraceParent::place));
+        let mut timing = RequestTiming::new(trace_position, &id);
+
+        // The note writes to the audit log when it is dropped, so a request that is cancelled is recorded too.
         let service = self.state.service();
-        let mut audited = audited.map(|request| AuditNote { request, service, request_id: &id, status: None });
-        let (is_read, is_head) = (request.method().is_safe(), request.method() == Method::HEAD);
+        let audited = request.extensions().get::<Arc<AuditedRequest>>().cloned();
+        let mut audit_note = audited.map(|request| AuditNote { request, service, request_id: &id, status: None });
+
+        let is_read = request.method().is_safe();
+        let is_head = request.method() == Method::HEAD;
         let (mut parts, incoming) = request.into_parts();
         let (mut incoming, unread) = unread_body::wrap_body(&parts, rare, incoming);
-        let mut echo = None;
+
+        // These two are declared outside the block, because an error response gets them too.
+        let mut confirmed_cluster_id = None;
         let mut warnings = Vec::new();
-        let routed = contained(&id, async {
+
+        // `contained` catches a panic, so that it ends only this request.
+        let handling = contained(&id, async {
             if rare.are_sent() {
                 aliases::translate(&self.state, &mut parts, found);
-                echo = cluster::confirm(&mut parts.headers, || service.cluster_id())?;
+                confirmed_cluster_id = cluster::confirm(&mut parts.headers, || service.cluster_id())?;
             }
+
             let (route, mut permit) = self.admit(&mut parts, &mut incoming, found, rare)?;
+
             if let Some(mistakes) = parts.extensions.get::<Arc<Mistakes>>() {
                 let bucket = found.bucket(parts.uri.path()).map(|name| service.bucket(&name));
                 warnings = mistakes.check(bucket.as_deref())?;
             }
+
             if route.refuses_body() && !incoming.is_end_stream() {
                 let checked = Box::pin(body::refuse(&mut incoming, self.state.limits().body_stall())).await;
                 checked.map_err(|refusal| route.explain_body(refusal))?;
             }
-            let (state, rest, rare) = (&self.state, found.rest(parts.uri.path()), rare.among(&parts.headers));
-            let (incoming, timing, permit) = (&mut incoming, &mut timing, &mut permit);
-            route.handler.answer(Call { state, parts: &parts, rare, incoming, rest, id: &id, timing, permit }).await
+
+            let handler = route.handler.answer(Call {
+                state: &self.state,
+                parts: &parts,
+                rare: rare.among(&parts.headers),
+                incoming: &mut incoming,
+                rest: found.rest(parts.uri.path()),
+                id: &id,
+                timing: &mut timing,
+                permit: &mut permit,
+            });
+            handler.await
         });
-        let routed = routed.await;
+        let handled = handling.await;
+
+        // Dropping the body hands the part that the handler has not read over to `unread`.
         drop(incoming);
-        let mut routed = routed.unwrap_or_else(|panicked| Err(panicked.into()));
+
+        let mut result = handled.unwrap_or_else(|panicked| Err(panicked.into()));
         if matches!(operation, Operation::Transaction) && IdempotencyKey::marks_retry(&parts.headers) {
-            routed = routed.map_err(Problem::of_retry);
+            result = result.map_err(Problem::of_retry);
         }
-        let mut response = routed.unwrap_or_else(|problem| problem.respond(&id).map(Either::Left));
-        for warning in warnings {
-            warning.add_to(response.headers_mut());
-        }
+
+        let mut response = response_of(result, warnings, &id);
         if is_head {
             drop_body(&mut response);
         }
+
+        // In HTTP/1, the unread rest of a body stands in the way of the connection's next request.
         if let Some(rest) = unread.and_then(UnreadBody::rest) {
             Box::pin(rest.finish_request(&mut response)).await;
         }
+
+        // Record the request in the trace and the logs.
         let took = began.elapsed();
+        let status = response.status().as_u16();
         if let Some(span) = &mut span {
-            span.note("http.response.status_code", i64::from(response.status().as_u16()));
+            span.note("http.response.status_code", i64::from(status));
             span.note("rondo.request_id", id.clone());
         }
         if operation.is_of_objects() {
-            let status = response.status().as_u16();
             tracing::debug!(request_id = id, trace = timing.trace_text(), operation = operation.name(), status, ?took);
             response.headers_mut().insert(SERVER_TIMING, timing.server_timing(took));
         }
-        slow::log(&self.state, &id, operation, response.status().as_u16(), took, &timing);
-        if let Some(note) = &mut audited {
-            note.status = Some(response.status().as_u16());
+        slow::log(&self.state, &id, operation, status, took, &timing);
+
+        if let Some(note) = &mut audit_note {
+            note.status = Some(status);
         }
-        drop(audited);
+        drop(audit_note);
+
+        // Add the headers that are common to all routes.
         if is_read {
             proxies::forbid_caching(response.headers_mut());
         }
-        if let Some(id) = echo {
-            response.headers_mut().insert(cluster::CLUSTER, id);
+        if let Some(cluster_id) = confirmed_cluster_id {
+            response.headers_mut().insert(cluster::CLUSTER, cluster_id);
         }
         response.headers_mut().insert(X_REQUEST_ID, objects::header_text(id));
-        self.state.shard.record(operation, response.status().as_u16(), took);
+
+        self.state.shard.record(operation, status, took);
         response
     }
 
-    /// Checks what all routes have in common, and returns the route with its permit.
+    /// Runs the checks that all routes have in common, and returns the route with its admission permit.
     fn admit(
         &self,
         parts: &mut Parts,
@@ -188,55 +239,85 @@ impl Http {
     ) -> Result<(&'static Route, Permit), Problem> {
         tracing::trace!(target: "rondo::step", "route {} {}", parts.method, parts.uri);
         let state = &self.state;
+
         check_host(&parts.headers, parts.version)?;
         hosts::check(&state.shared.allowed_hosts, parts)?;
         check_expectation(rare.among(&parts.headers))?;
         cross_origin::check_post(&state.shared.cors_origins, parts)?;
         let client = access::check(state, parts, found)?;
+
+        // A node that is not in a cluster yet has an empty catalogue, which no handler may see (Y5).
         if found.needs_cluster() && state.service().view().is_none() {
             let problem = state.not_ready();
             return Err(if parts.method.is_safe() { problem } else { problem.outcome(Outcome::NotApplied) });
         }
+
         if rare.are_sent() {
             proxies::check_path(parts)?;
             write_headers::check(parts, body)?;
             min_version::check(state, &mut parts.headers)?;
             restoring::take(parts)?;
         }
+
         let route = found.route(parts.uri.path())?;
-        Ok((route, state.admit(route.class, &client)?))
+        let permit = state.admit(route.class, &client)?;
+        Ok((route, permit))
     }
 }
 
-/// Turns the response to a GET into that to a HEAD, which keeps the length of the body.
+/// Begins the span of a request that is traced. Only requests on objects can be.
+#[inline]
+fn begin_span(operation: Operation, parent: Option<TraceParent>) -> Option<Box<Span>> {
+    if !operation.is_of_objects() {
+        return None;
+    }
+    Span::begin(operation.name(), parent.map(TraceParent::place)).map(Box::new)
+}
+
+/// The response for a handler's result, with the warnings about the client's likely mistakes.
+#[inline]
+fn response_of(result: Result<Response<Body>, Problem>, warnings: Vec<Warning>, request_id: &str) -> Response<Body> {
+    let mut response = result.unwrap_or_else(|problem| problem.respond(request_id).map(Either::Left));
+    for warning in warnings {
+        warning.add_to(response.headers_mut());
+    }
+    response
+}
+
+/// Turns a GET response into a HEAD response, which has no body but still states the body's length.
 fn drop_body(response: &mut Response<Body>) {
     let body = std::mem::replace(response.body_mut(), Either::Left(Full::default()));
-    if let Some(length) = body.size_hint().exact().filter(|_| response.status() != StatusCode::NOT_MODIFIED) {
+
+    // The body of a 304 is empty, so its length is not the length of the value.
+    if let Some(length) = body.size_hint().exact()
+        && response.status() != StatusCode::NOT_MODIFIED
+    {
         response.headers_mut().insert(CONTENT_LENGTH, length.into());
     }
 }
 
 /// Requires exactly one `Host`. HTTP/1.0 may omit it, as some health checkers do. HTTP/2 has `:authority` instead.
 fn check_host(headers: &HeaderMap, version: Version) -> Result<(), Problem> {
-    match headers.get_all(HOST).iter().count() {
-        1 => Ok(()),
-        0 if [Version::HTTP_10, Version::HTTP_2].contains(&version) => Ok(()),
-        0 => Err(Problem::new(Kind::BadRequest, "the request has no Host header").naming("Host", "").closing()),
-        _ => Err(Problem::new(Kind::BadRequest, "the request has more than one Host header")
-            .naming("Host", "")
-            .closing()),
-    }
+    let detail = match headers.get_all(HOST).iter().count() {
+        1 => return Ok(()),
+        0 if [Version::HTTP_10, Version::HTTP_2].contains(&version) => return Ok(()),
+        0 => "the request has no Host header",
+        _ => "the request has more than one Host header",
+    };
+    Err(Problem::new(Kind::BadRequest, detail).naming("Host", "").closing())
 }
 
+/// Refuses any `Expect` header other than `100-continue`.
 fn check_expectation(headers: &HeaderMap) -> Result<(), Problem> {
-    let unknown = |value: &&HeaderValue| !value.as_bytes().eq_ignore_ascii_case(b"100-continue");
-    let Some(value) = headers.get_all(EXPECT).iter().find(unknown) else { return Ok(()) };
+    let is_unknown = |value: &&HeaderValue| !value.as_bytes().eq_ignore_ascii_case(b"100-continue");
+    let Some(value) = headers.get_all(EXPECT).iter().find(is_unknown) else { return Ok(()) };
+
     let shown = String::from_utf8_lossy(value.as_bytes());
     let problem = Problem::new(Kind::ExpectationFailed, "Expect: only 100-continue is supported");
     Err(problem.naming("Expect", &shown).allowing("100-continue").closing())
 }
 
-/// The JSON of a public shape.
+/// Serialises one of the public API's types as JSON.
 pub(crate) fn json_text(body: &impl Serialize) -> String {
     serde_json::to_string(body).expect("the public shapes have string keys and plain values")
 }

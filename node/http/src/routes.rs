@@ -1,4 +1,6 @@
-//! The handlers, and the [`table`] that says which request goes to which.
+//! The request handlers, and the [`table`] that says which request goes to which handler.
+//!
+//! A handler is an async function that takes a [`Call`] from the router, and returns a response or a [`Problem`].
 
 pub(crate) mod admin;
 pub(crate) mod bulk;
@@ -23,20 +25,23 @@ use crate::problem::Problem;
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
-/// What a handler gets: a request that has the scope of its route, and was admitted.
+/// The argument of every handler: a request that the router has authorised and admitted.
 pub(crate) struct Call<'a> {
     pub(crate) state: &'a Arc<HttpState>,
     pub(crate) parts: &'a Parts,
-    /// The headers in which to look for a [rare](crate::request::rare_headers) one.
+    /// Where to look for a [rarely used](crate::request::rare_headers) header. These are the request's headers if it
+    /// has any such header, and otherwise an empty map, in which a lookup is cheaper.
     pub(crate) rare: &'a HeaderMap,
+    /// The request body, which has not been read yet.
     pub(crate) incoming: &'a mut RequestBody,
-    /// The path from the first variable of the route on, percent-encoded.
+    /// The path from the route's first variable on, still percent-encoded: `fruit/apple` for `/v1/kv/fruit/apple`.
     pub(crate) rest: &'a str,
+    /// The request id.
     pub(crate) id: &'a str,
     pub(crate) timing: &'a mut RequestTiming,
-    /// The permit for the class of the route. A handler whose response is a stream takes it along.
+    /// The permit for the route's admission class. A handler that streams its response moves it into the stream.
     pub(crate) permit: &'a mut Permit,
 }
 
-/// The result of a handler whose response is in one piece.
+/// The result of a handler that does not stream its response.
 pub(crate) type HandlerResult = Result<Response<Full<Bytes>>, Problem>;

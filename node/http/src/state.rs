@@ -1,4 +1,7 @@
-//! What the handlers use: the service, the limits and the counters.
+//! The state that the handlers use: the service, the admission limits and the counters.
+//!
+//! A node serves HTTP on several worker threads. It creates one [`SharedHttpState`] at startup, and each worker wraps
+//! that in an [`HttpState`] of its own, which the router passes to every handler.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -33,54 +36,49 @@ pub struct SharedHttpState {
     pub(crate) limits: Arc<HttpLimits>,
     metrics: Arc<Metrics>,
     pub(crate) counters: Arc<HttpCounters>,
+    /// The limits on the requests and the body bytes that are in flight.
     pub(crate) in_flight: Arc<Limits>,
+    /// The memory that listings, batches, transactions and large siblings reserve before they start.
     pub(crate) budget: Arc<Budget>,
+    /// The writes that wait for the coordinator. A backlog refuses further requests when too many are waiting.
     pub(crate) writes: Arc<Backlog>,
-    /// Apart from the reads and writes, because transactions also wait for each other.
+    /// Transactions have a backlog of their own, because they also wait for each other.
     pub(crate) transactions: Arc<Backlog>,
     pub(crate) listings: Arc<Backlog>,
+    /// Limits the lines that batches run beyond their usual concurrency.
     pub(crate) spare_room: SpareRoom,
+    /// Limits the watchers that are catching up on earlier changes.
     pub(crate) catch_ups: Arc<CatchUps>,
     pub(crate) cross_origin: Option<CorsLayer>,
     pub(crate) cors_origins: Vec<String>,
-    /// Empty if clients need access tokens, which no foreign page has.
+    /// The names that a request may have in `Host`, which keeps foreign web pages out. Empty if clients need access
+    /// tokens, because such a page has no token.
     pub(crate) allowed_hosts: Vec<String>,
     /// Whether `/metrics` needs no access token.
     pub(crate) public_metrics: bool,
     pub(crate) slow: SlowLog,
     pub(crate) log: Log,
-    /// Notified again and again while the node is not ready.
+    /// Notified repeatedly while the node is not ready, so that idle client connections close.
     pub(crate) not_ready: Notify,
 }
 
 impl SharedHttpState {
-    /// Also registers metrics. Does not validate the limits.
+    /// Creates the state and registers its metrics. Does not validate the limits.
     pub fn new(settings: &Settings, log: Log, metrics: Arc<Metrics>) -> Arc<Self> {
         let limits = settings.limits.clone();
+
         let counters = HttpCounters::register(&metrics);
         metrics.register_total("panics", "Internal errors that ended a request or a backup", panics::contained_total);
+
         let in_flight = Limits::new(limits.requests_in_flight, limits.body_bytes_in_flight);
-        let (requests, bytes) = (in_flight.clone(), in_flight.clone());
-        metrics.register_gauge("http_requests_in_flight", "Object requests in flight", None, move || {
-            requests.in_flight.requests.load(Ordering::Relaxed) as f64
-        });
-        let unit = Some(prometheus_client::registry::Unit::Bytes);
-        metrics.register_gauge(
-            "http_uploads_in_flight",
-            "Bytes of uploads and large responses in flight",
-            unit,
-            move || bytes.in_flight.upload_bytes.load(Ordering::Relaxed) as f64,
-        );
+        register_in_flight_gauges(&metrics, &in_flight);
+
         let budget = Budget::new(limits.body_bytes_in_flight as usize);
-        let measured = budget.clone();
-        metrics.register_gauge(
-            "http_memory_reserved",
-            "Memory that listings, batches, transactions and large siblings have reserved",
-            Some(prometheus_client::registry::Unit::Bytes),
-            move || measured.reserved() as f64,
-        );
+        register_budget_gauge(&metrics, budget.clone());
+
         let cross_origin = cross_origin::allowing(&settings.cors_origins);
-        let (public_metrics, slow) = (settings.public_metrics, SlowLog::new(settings.log.slow()));
+        let slow = SlowLog::new(settings.log.slow());
+
         Arc::new(Self {
             catch_ups: CatchUps::new(limits.body_bytes_in_flight),
             limits: Arc::new(limits),
@@ -95,7 +93,7 @@ impl SharedHttpState {
             cross_origin,
             cors_origins: settings.cors_origins.clone(),
             allowed_hosts: if settings.requires_tokens() { Vec::new() } else { settings.allowed_hosts.clone() },
-            public_metrics,
+            public_metrics: settings.public_metrics,
             slow,
             log,
             not_ready: Notify::new(),
@@ -108,17 +106,37 @@ impl SharedHttpState {
         self.counters.foreground()
     }
 
-    /// The requests on single objects and the lines of batches since the start.
+    /// Counts the requests on single objects and the batch lines since the node started.
     pub fn requests(&self) -> RequestCounts {
         self.counters.requests()
     }
 }
 
-/// What the handlers of one worker use.
+fn register_in_flight_gauges(metrics: &Metrics, limits: &Arc<Limits>) {
+    let for_requests = limits.clone();
+    let requests = move || for_requests.in_flight.requests.load(Ordering::Relaxed) as f64;
+    metrics.register_gauge("http_requests_in_flight", "Object requests in flight", None, requests);
+
+    let for_bytes = limits.clone();
+    let bytes = move || for_bytes.in_flight.upload_bytes.load(Ordering::Relaxed) as f64;
+    let unit = Some(prometheus_client::registry::Unit::Bytes);
+    metrics.register_gauge("http_uploads_in_flight", "Bytes of uploads and large responses in flight", unit, bytes);
+}
+
+fn register_budget_gauge(metrics: &Metrics, budget: Arc<Budget>) {
+    metrics.register_gauge(
+        "http_memory_reserved",
+        "Memory that listings, batches, transactions and large siblings have reserved",
+        Some(prometheus_client::registry::Unit::Bytes),
+        move || budget.reserved() as f64,
+    );
+}
+
+/// The state of one worker thread.
 pub(crate) struct HttpState {
     service: Arc<Service>,
     pub(crate) shared: Arc<SharedHttpState>,
-    /// Each worker has its own, so that reads share no lock.
+    /// The reads that wait for the coordinator. Each worker has its own backlog, so that reads share no lock.
     pub(crate) reads: Arc<Backlog>,
     pub(crate) refusals: RefusalPace,
     /// The counters of this worker.
@@ -141,10 +159,15 @@ impl HttpState {
         &self.shared.limits
     }
 
-    /// The largest value that a bucket takes from a client, in bytes.
+    /// The largest value that this client can store in this bucket, in bytes. The node, the bucket and the access token
+    /// can each set a limit, and the lowest applies.
     pub(crate) fn value_bytes_max(&self, bucket: &Bucket, client: &Client) -> usize {
-        let limits = [bucket.limits.value_bytes, client.sender().and_then(|sender| sender.grant.limits.value_bytes)];
-        limits.into_iter().flatten().map(NonZeroU64::get).fold(self.limits().value_bytes, u64::min) as usize
+        let node_limit = self.limits().value_bytes;
+        let bucket_limit = bucket.limits.value_bytes;
+        let token_limit = client.sender().and_then(|sender| sender.grant.limits.value_bytes);
+
+        let optional_limits = [bucket_limit, token_limit].into_iter().flatten().map(NonZeroU64::get);
+        optional_limits.fold(node_limit, u64::min) as usize
     }
 
     pub(crate) fn metrics(&self) -> &Metrics {
@@ -164,11 +187,12 @@ impl HttpState {
         self.service.view().ok_or_else(|| self.not_ready())
     }
 
-    /// The maker of context tokens, or a 503 until the cluster is formed.
+    /// The codec for the tokens in `Rondo-Context`, or a 503 until the cluster is formed.
     pub(crate) fn tokens(&self) -> Result<Arc<ContextTokens>, Problem> {
         self.service.tokens().ok_or_else(|| self.not_ready())
     }
 
+    /// A 503 that says why the node is not ready.
     pub(crate) fn not_ready(&self) -> Problem {
         let waits_for = match self.service.readiness() {
             Readiness::Waiting(what) => format!("waiting for {what}"),

@@ -1,4 +1,8 @@
-//! The rows of the [`table`](super::table), and how a request finds its row.
+//! The types of the route [`table`](super::table), and the lookup of a request in it.
+//!
+//! The table is a list of [`Path`]s, each with one [`Route`] for every method that it supports. The router calls
+//! [`Found::of`] once for each request. That lookup never fails, because a request without a route must still be
+//! authorised and counted. Its 404 or 405 comes later, from [`Found::route`].
 
 use bytes::Bytes;
 use http::Method;
@@ -14,33 +18,44 @@ use crate::router::{Body, OBJECTS};
 use crate::routes::table::{Handler, PATHS};
 use crate::telemetry::metrics::Operation;
 
-/// One method on one path.
+/// How much of an unknown path a 404 quotes.
+const QUOTED_PATH_CHARS_MAX: usize = 100;
+
+/// One method on one path: a row of the table.
 #[derive(Debug)]
 pub(crate) struct Route {
     /// `GET` stands for `HEAD` too.
     pub(crate) method: &'static str,
     pub(crate) handler: Handler,
+    /// What the client's access token must allow.
     pub(crate) need: Need,
+    /// Whether and how the request is recorded in the audit log.
     pub(crate) audit: Audit,
+    /// The label under which the request is counted.
     pub(crate) metric: Operation,
+    /// The admission limit that the request counts towards.
     pub(crate) class: Class<'static>,
 }
 
 impl Route {
-    /// Whether the answer depends on the members or the catalogue, which a node lacks until it is admitted. Only probes,
-    /// pages and the log do not: they show why the node waits.
+    /// Whether the response depends on the members or the catalogue, which a node lacks until it is admitted to a
+    /// cluster. Probes, pages and the log work before then, because they show why the node is waiting.
     pub(crate) fn needs_cluster(&self) -> bool {
         let is_log = matches!(self.handler, Handler::readLog | Handler::setLogLevel);
-        !is_log && !matches!(self.need, Need::Nothing | Need::Metrics)
+        let is_probe_or_page = matches!(self.need, Need::Nothing | Need::Metrics);
+        !is_log && !is_probe_or_page
     }
 
-    /// Whether it reads, writes or watches keys.
+    /// Whether the route reads, writes or watches keys.
     pub(crate) fn is_of_data(&self) -> bool {
         self.metric.is_of_objects() || self.handler.covers_a_range()
     }
 
-    /// Whether the router refuses a body. Its sender would mean it to change or narrow what these requests do, and the handler would
-    /// ignore it. A read, or the DELETE of one named thing, does what was meant in any case, and programs may rely on that.
+    /// Whether the router refuses a request that has a body.
+    ///
+    /// A client that sends a body to one of these routes means it to change or narrow the effect, but the handler would
+    /// ignore it. A read, or the DELETE of one named thing, does what the client meant even so. Those routes accept a
+    /// body, because programs may rely on that.
     pub(crate) fn refuses_body(&self) -> bool {
         matches!(
             self.handler,
@@ -48,11 +63,12 @@ impl Route {
         )
     }
 
-    /// Adds to the refusal of a body the request that was probably meant.
+    /// If a POST to a key was refused for having a body, adds advice on the request that the client probably meant.
     pub(crate) fn explain_body(&self, refusal: Problem) -> Problem {
         if !matches!(self.handler, Handler::addToObject) || refusal.kind() != Kind::BadRequest {
             return refusal;
         }
+
         let detail = format!("{}. {POST_ADVICE}", refusal.detail());
         refusal.with_detail(&detail)
     }
@@ -68,57 +84,80 @@ impl Handler {
 /// A path with its routes.
 #[derive(Debug)]
 pub(crate) struct Path {
-    /// The path as OpenAPI writes it. The first variable stands for one segment, and a second one for all the rest.
+    /// The path as OpenAPI writes it, such as `/v1/buckets/{bucket}/indexes/{name}`. The first variable stands for one
+    /// segment, and a second variable for the whole rest of the path.
     pub(crate) template: &'static str,
     pub(crate) routes: &'static [Route],
-    /// The template up to its first variable.
+    /// The template up to its first variable: `/v1/buckets/` in the example.
     fixed: &'static str,
-    /// The template after its first variable, up to the second one or the end.
+    /// The template after its first variable, up to the second one or the end: `/indexes/` in the example.
     middle: &'static str,
+    /// The number of variables in the template.
     variables: u8,
 }
 
 impl Path {
+    /// Splits the template at compile time, so that matching a request only compares strings.
     pub(super) const fn new(template: &'static str, routes: &'static [Route]) -> Self {
-        let (mut at, mut fixed, mut variables) = (template.len(), template, 0);
+        let mut fixed = template;
         let mut middle = "";
+        let mut variables = 0;
+
+        // The scan runs backwards, so the first variable is the last one to set `fixed` and `middle`.
+        let mut at = template.len();
         while at > 0 {
             at -= 1;
             match template.as_bytes()[at] {
-                b'{' => (fixed, variables) = (template.split_at(at).0, variables + 1),
+                b'{' => {
+                    fixed = template.split_at(at).0;
+                    variables += 1;
+                }
                 b'}' => middle = fixed.split_at(at + 1).1,
                 _ => {}
             }
         }
+
         Self { template, routes, fixed, middle, variables }
     }
 
     fn matches(&self, path: &str) -> bool {
         let Some(rest) = path.strip_prefix(self.fixed) else { return false };
-        let after_first = || rest.find('/').map_or("", |at| &rest[at..]);
+
         match self.variables {
             0 => rest.is_empty(),
-            1 => !rest.is_empty() && after_first() == self.middle,
-            // The handler of an object says what is missing in a path without a key.
-            _ => self.middle == "/" || after_first().starts_with(self.middle),
+            1 => !rest.is_empty() && after_first_segment(rest) == self.middle,
+            // A path such as `/v1/local/{bucket}/{key}` matches even without a key, so that its handler can tell the
+            // client what is missing.
+            _ if self.middle == "/" => true,
+            _ => after_first_segment(rest).starts_with(self.middle),
         }
     }
 
+    /// A 405 that lists the methods of this path.
     fn not_allowed(&self) -> Problem {
         let methods = self.routes.iter().map(|route| if route.method == "GET" { "GET, HEAD" } else { route.method });
         let methods = methods.collect::<Vec<_>>().join(", ");
+
         let mut detail = format!("this path supports {methods}");
         if let Some(advice) = guesses::of_method(self.template) {
             detail = format!("{detail}; {advice}");
         }
+
         Problem::new(Kind::MethodNotAllowed, detail).allow(methods)
     }
 }
 
-/// What the table has for a request.
+/// Returns `/b/c` for `a/b/c`, and an empty string if there is no slash.
+fn after_first_segment(path: &str) -> &str {
+    path.find('/').map_or("", |at| &path[at..])
+}
+
+/// The result of looking up a request in the table.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Found {
+    /// `None` if no path matches.
     path: Option<&'static Path>,
+    /// `None` if no path matches, or if the path does not support the method.
     route: Option<&'static Route>,
 }
 
@@ -126,24 +165,20 @@ impl Found {
     pub(crate) fn of(method: &Method, path: &str) -> Self {
         let method = if method == Method::HEAD { "GET" } else { method.as_str() };
         let path = PATHS.iter().find(|known| known.matches(path));
-        Self { path, route: path.and_then(|path| path.routes.iter().find(|route| route.method == method)) }
+        let route = path.and_then(|path| path.routes.iter().find(|route| route.method == method));
+        Self { path, route }
     }
 
-    /// The route, or a 404 or 405.
+    /// Returns the route, a 405 for an unsupported method, or a 404 for an unknown path.
     pub(crate) fn route(self, path: &str) -> Result<&'static Route, Problem> {
-        let not_found = || {
-            let path: String = path.chars().take(100).collect();
-            let others = "see also /v1/buckets, /v1/batch, /v1/transaction, /v1/cluster, /readyz and /openapi.json";
-            let detail = match guesses::of_path(&path) {
-                Some(advice) => format!("there is no {path}; {advice}"),
-                None => format!("there is no {path}; objects are at {OBJECTS}{{bucket}}/{{key}}; {others}"),
-            };
-            Problem::new(Kind::NoSuchRoute, detail)
-        };
-        self.route.ok_or_else(|| self.path.map_or_else(not_found, Path::not_allowed))
+        match (self.route, self.path) {
+            (Some(route), _) => Ok(route),
+            (None, Some(known)) => Err(known.not_allowed()),
+            (None, None) => Err(no_such_route(path)),
+        }
     }
 
-    /// The path from its first variable on.
+    /// The request's path from its first variable on.
     pub(crate) fn rest(self, path: &str) -> &str {
         self.path.and_then(|known| path.get(known.fixed.len()..)).unwrap_or_default()
     }
@@ -151,17 +186,28 @@ impl Found {
     /// The bucket in the path, if the route has one and its name is valid.
     pub(crate) fn bucket(self, path: &str) -> Option<String> {
         let Need::Bucket(_) = self.need() else { return None };
-        path::bucket(self.rest(path).split('/').next()?).ok()
+        let first_segment = self.rest(path).split('/').next()?;
+        path::bucket(first_segment).ok()
     }
 
     pub(crate) fn handler(self) -> Option<Handler> {
         self.route.map(|route| route.handler)
     }
 
-    /// Only a client with a token learns that there is no such path. An unknown method needs what the last route of its path
-    /// needs, which is one that changes something, if the path has any.
+    /// What the client's access token must allow.
     pub(crate) fn need(self) -> Need {
-        self.route.or_else(|| self.path?.routes.last()).map_or(Need::Token, |route| route.need)
+        if let Some(route) = self.route {
+            return route.need;
+        }
+
+        // An unsupported method needs the same as the path's last route. If the path has routes that change something,
+        // the last route is one of them.
+        if let Some(last_route) = self.path.and_then(|path| path.routes.last()) {
+            return last_route.need;
+        }
+
+        // Only a client with a token learns that there is no such path.
+        Need::Token
     }
 
     pub(crate) fn needs_cluster(self) -> bool {
@@ -177,7 +223,19 @@ impl Found {
     }
 }
 
-/// The bodies that handlers return.
+/// A 404 that points to the path which the client probably meant.
+fn no_such_route(path: &str) -> Problem {
+    let path: String = path.chars().take(QUOTED_PATH_CHARS_MAX).collect();
+    let others = "see also /v1/buckets, /v1/batch, /v1/transaction, /v1/cluster, /readyz and /openapi.json";
+
+    let detail = match guesses::of_path(&path) {
+        Some(advice) => format!("there is no {path}; {advice}"),
+        None => format!("there is no {path}; objects are at {OBJECTS}{{bucket}}/{{key}}; {others}"),
+    };
+    Problem::new(Kind::NoSuchRoute, detail)
+}
+
+/// Converts the different bodies that handlers return into the one type that the router sends.
 pub(super) trait IntoBody {
     fn into_body(self) -> Body;
 }

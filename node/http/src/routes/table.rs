@@ -1,7 +1,18 @@
-//! Every route, once. A row that lacks a column does not compile.
+//! The table of all routes. The router looks up every request here, and [`openapi`] describes the API from it.
 //!
-//! The operation is the `operationId` under which [`openapi`] describes the route. The further columns are a [`Need`], an
-//! [`Audit`], an [`Operation`] and a [`Class`]. A request gets the first path that matches, so those of objects come first.
+//! Below each path is one row for each method that it supports. A row that lacks a column does not compile.
+//!
+//! | column | meaning |
+//! |---|---|
+//! | method | The HTTP method. `GET` also serves `HEAD`. |
+//! | operation | The `operationId` in the OpenAPI document, which also names the variant of [`Handler`]. |
+//! | handler | The function that serves the request. |
+//! | scope | What the client's access token must allow: a [`Need`]. |
+//! | audit | Whether and how the request is recorded in the audit log: an [`Audit`]. |
+//! | metric | The label under which the request is counted: an [`Operation`]. |
+//! | class | The admission limit that the request counts towards: a [`Class`]. |
+//!
+//! Paths are tried in order and the first match wins, so the paths of objects come first.
 
 use http::Response;
 use rondo_server::Scope::{Admin, Read, Write};
@@ -22,6 +33,7 @@ use crate::routes::route::{IntoBody, Path, Route};
 use crate::routes::{Call, admin, cluster, console, index, openapi};
 use crate::telemetry::metrics::Operation;
 
+/// Expands the table into `PATHS`, which holds the rows as data, and the enum `Handler`, which calls their functions.
 macro_rules! routes {
     ($($path:literal $(
         $method:ident $name:ident $handler:expr, $need:ident $(($scopes:expr))?, $audit:ident, $metric:ident, $class:ident;
@@ -43,7 +55,7 @@ macro_rules! routes {
         }
 
         impl Handler {
-            /// Each future is boxed, or every request would have the size of the largest.
+            /// Runs the handler. Each future is boxed, or every request would need as much memory as the largest one.
             pub(crate) async fn answer(self, call: Call<'_>) -> Result<Response<Body>, Problem> {
                 match self {
                     $($(Self::$name => Ok(Box::pin($handler(call)).await?.map(IntoBody::into_body)),)+)+
@@ -61,13 +73,13 @@ routes! {
         DELETE deleteObjects          delete_many::answer,        Bucket(&[Write]),       Range,  DeleteMany, Listing;
     "/v1/kv/{bucket}/{key}"
         GET    getObject              get::get,                   Bucket(&[Read]),        No,     Get,        Request;
-        // An addition returns the sum, and a PATCH can return the value.
+        // These two also need `Read`: an increment returns the sum, and a PATCH can return the value.
         POST   addToObject            change::add,                Bucket(&[Read, Write]), No,     Post,       Request;
         PUT    putObject              change::put,                Bucket(&[Write]),       No,     Put,        Request;
         PATCH  patchObject            change::patch,              Bucket(&[Read, Write]), No,     Patch,      Request;
         DELETE deleteObject           change::delete,             Bucket(&[Write]),       No,     Delete,     Request;
     "/v1/batch"
-        // Each line is checked for its own bucket.
+        // The handler checks the access to each line's bucket.
         POST   batch                  batch::answer,              Token,                  No,     Batch,      Request;
     "/v1/transaction"
         POST   transaction            transaction::answer,        Token,                  No,     Transaction, Request;
@@ -86,7 +98,7 @@ routes! {
         PUT    putBucket              buckets::set,               Bucket(&[Admin]),       Change, Bucket,     Free;
         DELETE deleteBucket           buckets::reset,             Bucket(&[Admin]),       Change, Bucket,     Free;
     "/v1/buckets/{bucket}/conversion"
-        // A failure can name a key.
+        // Reading needs `Admin` too, because the report of a failed conversion can name a key.
         GET    getConversion          conversions::read,          Bucket(&[Admin]),       No,     Bucket,     Free;
         POST   convertBucket          conversions::begin,         Bucket(&[Admin]),       Change, Bucket,     Free;
         DELETE cancelConversion       conversions::cancel,        Bucket(&[Admin]),       Change, Bucket,     Free;
