@@ -1,4 +1,11 @@
-//! Requests on one key.
+//! Requests on one key, whether they arrive on their own or as lines of a batch or a transaction.
+//!
+//! Every request is first checked by [`request`], which yields an [`ObjectRequest`](objects::ObjectRequest). Then:
+//!
+//! - A read is handled by [`get`].
+//! - A write is handled by [`change`], which builds an [`operation`] and passes it to [`write`](mod@write).
+//!
+//! Both call the coordinator, by way of [`registers`] if the bucket is linearizable, and both end in a [`reply`].
 
 pub(crate) mod absence;
 pub(crate) mod change;

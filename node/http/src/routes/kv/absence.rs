@@ -1,4 +1,7 @@
-//! Which replicas are missing, in words, for requests that get too few answers.
+//! Describes which of a key's replicas are missing.
+//!
+//! When a request fails because too few replicas responded, its error message includes this description, so that the
+//! client learns which nodes are the cause.
 
 use rondo_ring::{NodeId, Replication, Token, View};
 use rondo_server::health::absent;
@@ -6,7 +9,8 @@ use rondo_text::counted;
 
 use crate::request::params::RequestKind;
 
-/// Says which replicas of a key are missing: `n2 is down, n3 does not answer`. Empty if this node misses none.
+/// Says which replicas of a key are missing, for example `n2 is down, n3 is not responding`. Returns an empty string if
+/// this node knows of no missing replica.
 pub(crate) fn of_replicas(
     view: &View,
     token: Token,
@@ -15,15 +19,22 @@ pub(crate) fn of_replicas(
     is_failing: impl Fn(NodeId) -> bool,
 ) -> String {
     let placement = view.placement(token, n);
-    let (read_set, (read_n, _)) = (placement.read_set(), placement.n.in_phase(placement.phase));
-    let all = view.holders(view.partition_of(token), n);
-    let asked = if kind == RequestKind::Read { read_set } else { &all };
-    let members = asked.iter().filter_map(|&node| view.topology().member(node));
+    let read_set = placement.read_set();
+    let (read_n, _) = placement.n.in_phase(placement.phase);
+
+    // While a partition moves, a write goes to both its old and its new replicas, but a read goes to only one set.
+    let holders = view.holders(view.partition_of(token), n);
+    let contacted = if kind == RequestKind::Read { read_set } else { &holders };
+
+    let members = contacted.iter().filter_map(|&node| view.topology().member(node));
     let mut reasons: Vec<_> = members.filter_map(|member| absent(view, member, is_failing(member.id))).collect();
+
+    // The cluster may have fewer than N nodes.
     if read_set.len() < read_n.get().into() {
         let replicas = counted(read_set.len(), "replica", "replicas");
         reasons.push(format!("n is {}, but the key has only {replicas} so far", read_n.get()));
     }
+
     reasons.join(", ")
 }
 

@@ -1,4 +1,12 @@
-//! PUT, POST, PATCH and DELETE of one key. Each handler turns its request into an [`Operation`].
+//! The handlers for PUT, POST, PATCH and DELETE of one key.
+//!
+//! All of them take the same steps:
+//!
+//! 1. Check the request, which yields `asked` (the key, its bucket and the options) and the condition, if there is one.
+//! 2. Reserve memory and read the body. Afterwards the access token is checked again, because it may have been revoked
+//!    during a long upload, and the timeout restarts, because the upload does not count towards it.
+//! 3. Turn an `If-Unmodified-Since` header into a condition, which takes a read of the key.
+//! 4. Build a [`Write`] from an [`Operation`], and pass it to [`write::answer`].
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -48,15 +56,20 @@ const DELETE_PARAMS: SupportedParams =
 
 /// `PUT /v1/kv/{bucket}/{key...}`
 pub(crate) async fn put(call: Call<'_>) -> HandlerResult {
-    let key = path::key(call.rest)?;
-    let storing =
-        store(Checked::of_call(&call, Verb::Put, key, &Query::parse(call.parts.uri.query(), &PUT_PARAMS)?)?, call)?;
+    // The block keeps the query out of the future.
+    let storing = {
+        let key = path::key(call.rest)?;
+        let query = Query::parse(call.parts.uri.query(), &PUT_PARAMS)?;
+        let checked = Checked::of_call(&call, Verb::Put, key, &query)?;
+        store(checked, call)?
+    };
     storing.await
 }
 
-/// `POST /v1/kv/{bucket}`
+/// `POST /v1/kv/{bucket}`. Stores the value under a new key, which this node chooses and returns in `Location`.
 pub(crate) async fn post(call: Call<'_>) -> HandlerResult {
     let bucket = &path::bucket(call.rest)?;
+
     let derived = derived_key(&call);
     let is_derived = derived.is_some();
     let chosen = derived.unwrap_or_else(|| key_by_time(&call));
@@ -66,45 +79,55 @@ pub(crate) async fn post(call: Call<'_>) -> HandlerResult {
     if is_derived {
         create_only(&mut checked);
     }
+
     let location = header_text(format!("{OBJECTS}{bucket}/{chosen}"));
     let mut response = store(checked, call)?.await.map_err(|problem| match problem.kind() {
         Kind::ConditionFailed => already_created(&chosen),
         _ => problem,
     })?;
+
     *response.status_mut() = StatusCode::CREATED;
     response.headers_mut().insert(LOCATION, location);
     Ok(response)
 }
 
-/// The new key of a POST with an `Idempotency-Key`, as 30 hex digits. All attempts must choose the same, on any node and in any release.
+/// Derives the new key of a POST from its `Idempotency-Key`, as 30 hex digits. All attempts of the request must choose
+/// the same key, on any node and in any release.
 fn derived_key(call: &Call<'_>) -> Option<String> {
-    // Programs for release 0.4.0 rely on the order of all new keys.
+    // Programs written for release 0.4.0 rely on all new keys being ordered by time.
     if call.state.service().compatibility() == Some(Compatibility::Release4) {
         return None;
     }
 
-    let name = call.rare.get_all("idempotency-key").iter().find(|name| !name.is_empty())?;
-    Some(format!("{:030x}", xxh3_128(name.as_bytes()) >> 8))
+    let idempotency_key = call.rare.get_all("idempotency-key").iter().find(|value| !value.is_empty())?;
+
+    // Thirty hex digits hold 120 of the hash's 128 bits.
+    Some(format!("{:030x}", xxh3_128(idempotency_key.as_bytes()) >> 8))
 }
 
-/// 30 hex digits that begin with the time, so that a listing has such keys in the order of their creation.
+/// A new key of 30 hex digits. It begins with the time, so a listing returns such keys in the order of their creation.
 fn key_by_time(call: &Call<'_>) -> String {
     format!("{:014x}{:016x}", call.state.service().wall_us(), call.state.ids().number())
 }
 
-/// Keeps a POST from replacing a value after the key has forgotten the first use of its `Idempotency-Key`. A condition needs a
-/// majority. A write that asks for less gets an empty context instead, so it stays available and is concurrent with that value.
-fn create_only(Checked { asked, condition, .. }: &mut Checked) {
+/// Keeps a POST with a derived key from replacing an existing value. That could otherwise happen if a client uses an
+/// `Idempotency-Key` again after the key has forgotten its first use.
+fn create_only(checked: &mut Checked) {
+    let Checked { asked, condition, .. } = checked;
     let RequestOptions { w, quorum, .. } = asked.options;
-    let needs_majority = match w {
-        _ if quorum == QuorumKind::Sloppy => false,
+
+    let w_is_majority = match w {
         ConsistencyLevel::Quorum | ConsistencyLevel::EachQuorum | ConsistencyLevel::All => true,
         ConsistencyLevel::Count(count) => count > asked.bucket.n.get() / 2,
         ConsistencyLevel::One | ConsistencyLevel::LocalQuorum => false,
     };
+    let needs_majority = w_is_majority && quorum != QuorumKind::Sloppy;
+
     if needs_majority || asked.bucket.is_linearizable() {
         *condition = Some(Condition::Absent);
     } else {
+        // A condition needs a majority, which would make this write less available than the client has asked for. With
+        // an empty context it replaces nothing, and becomes concurrent with an existing value.
         asked.context = Some(CausalContext::default());
     }
 }
@@ -117,150 +140,198 @@ fn already_created(key: &str) -> Problem {
     Problem::new(Kind::IdempotencyKeyReused, detail).naming("Idempotency-Key", "").outcome(Outcome::NotApplied)
 }
 
-/// No `async fn`, which would keep a second copy of its arguments.
+/// Reads the body of a PUT or a POST, and stores it as the key's value.
+///
+/// This is not an `async fn`, because the future of one would keep a second copy of its arguments.
 fn store(checked: Checked, call: Call<'_>) -> Result<impl Future<Output = HandlerResult>, Problem> {
     let Checked { mut asked, condition, .. } = checked;
     let Call { state, parts, rare, incoming, timing, .. } = call;
-    let (metadata, preferred) = (metadata(&parts.headers, rare)?, PreferredReturn::read(rare));
-    let mut held = state.admit(Class::Upload, &asked.client)?;
+
+    let metadata = metadata(&parts.headers, rare)?;
+    let preferred = PreferredReturn::read(rare);
+    let mut upload_permit = state.admit(Class::Upload, &asked.client)?;
+
     Ok(async move {
-        // Before the body is read: writes that waited with their bodies would use up the limit on uploads.
+        // Wait for memory before reading the body. Writes that waited with their bodies would use up the upload limit.
         let _memory = state.reserve_rewrite(&asked).await?;
-        let value = body::collect(incoming, body_limits(state, &asked), &mut held).await;
+
+        let value = body::collect(incoming, body_limits(state, &asked), &mut upload_permit).await;
         timing.body = Some(asked.elapsed(state));
         let value = value?;
+
         asked.client.confirm(state)?;
         asked.restart_timeout(state);
+
         let condition = unmodified_since::condition(state, &mut asked, rare, condition, timing).await?;
         let write = Write::of_body(state, &asked, Operation::Put(value, metadata), condition).await?;
         write::answer(state, Write { preferred, ..write }, timing).await.map(Reply::into_response)
     })
 }
 
-/// `PATCH /v1/kv/{bucket}/{key...}`. With a body, it is a merge patch or a JSON Patch. Without one, the
-/// value gets a new TTL.
+/// `PATCH /v1/kv/{bucket}/{key...}`. With a body, it is a merge patch or a JSON Patch. Without a body, it is a renewal:
+/// the value only gets a new TTL.
 pub(crate) async fn patch(call: Call<'_>) -> HandlerResult {
-    let Call { state, parts, rest, .. } = call;
-    let key = path::key(rest)?;
-    let query = Query::parse(parts.uri.query(), &PATCH_PARAMS)?;
+    let key = path::key(call.rest)?;
+    let query = Query::parse(call.parts.uri.query(), &PATCH_PARAMS)?;
     let Checked { mut asked, condition, .. } = Checked::of_call(&call, Verb::Edit, key, &query)?;
-    let Call { incoming, timing, .. } = call;
+
+    let Call { state, parts, incoming, timing, .. } = call;
     let preferred = PreferredReturn::read(&parts.headers);
-    let mut held = asked.can_edit().then(|| state.admit(Class::Upload, &asked.client)).transpose()?;
-    let body = if let Some(held) = &mut held {
-        Some(body::collect(incoming, body_limits(state, &asked), held).await?).filter(|body| !body.is_empty())
+
+    // The permit is declared here, so that the body counts towards the upload limit until the request ends.
+    let mut upload_permit;
+    let body = if asked.can_edit() {
+        upload_permit = state.admit(Class::Upload, &asked.client)?;
+        let body = body::collect(incoming, body_limits(state, &asked), &mut upload_permit).await?;
+        if body.is_empty() { None } else { Some(body) }
     } else {
-        refuse_body(state, &asked, incoming).await.map(|()| None)?
+        refuse_body(state, &asked, incoming).await?;
+        None
     };
+
     if body.is_none() {
-        check_refresh(&asked, &Preconditions::read(&parts.headers)?)?;
+        check_renewal(&asked, &Preconditions::read(&parts.headers)?)?;
     }
     if body.is_some() || asked.bucket.holds_documents() {
         asked.client.confirm(state)?;
     }
     asked.restart_timeout(state);
+
     let _memory = state.reserve_edit(&asked.client, &asked.key, asked.options.timeout).await?;
     let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
-    let operation = if let Some(body) = body { patch_of(parts, body).await? } else { Operation::Renew };
+
+    let operation = match body {
+        Some(body) => patch_operation(parts, body).await?,
+        None => Operation::Renew,
+    };
     let write = Write::of_body(state, &asked, operation, condition).await?;
     write::answer(state, Write { preferred, ..write }, timing).await.map(Reply::into_response)
 }
 
-/// `POST /v1/kv/{bucket}/{key...}?add=N`
+/// `POST /v1/kv/{bucket}/{key...}?add=N`. Increments a number.
 pub(crate) async fn add(call: Call<'_>) -> HandlerResult {
-    let Call { state, parts, rest, .. } = call;
-    let key = path::key(rest)?;
-    let query = Query::parse(parts.uri.query(), &ADD_PARAMS)?;
-    let [min, max] = ["min", "max"].map(|name| query.get(name).map(String::from));
-    let amount = query.get("add").ok_or_else(|| {
-        let detail = format!("add is missing. {POST_ADVICE}");
-        Problem::new(Kind::BadParameter, detail).naming("add", "")
-    })?;
-    let operation = Operation::Add(Addition { amount: amount.into(), min, max });
+    let key = path::key(call.rest)?;
+    let query = Query::parse(call.parts.uri.query(), &ADD_PARAMS)?;
+    let operation = Operation::Add(addition_of(&query)?);
     let Checked { mut asked, condition, .. } = Checked::of_call(&call, Verb::Edit, key, &query)?;
-    let timing = call.timing;
+
+    let Call { state, parts, timing, .. } = call;
     let _memory = state.reserve_edit(&asked.client, &asked.key, asked.options.timeout).await?;
     let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
+
     if let Some(context) = query.get("repeats") {
         // Boxed, so that the future of every other request stays small.
         let noted = Box::pin(note_retry(state, &mut asked, context, timing)).await;
         noted.map_err(|problem| Need::Retry.explain(state, &asked, problem))?;
     }
-    write::answer(state, Write::new(state, &asked, operation, condition)?, timing).await.map(Reply::into_response)
+
+    let write = Write::new(state, &asked, operation, condition)?;
+    write::answer(state, write, timing).await.map(Reply::into_response)
+}
+
+/// Takes the amount and the bounds of an increment from its query.
+fn addition_of(query: &Query<'_>) -> Result<Addition, Problem> {
+    let Some(amount) = query.get("add") else {
+        let detail = format!("add is missing. {POST_ADVICE}");
+        return Err(Problem::new(Kind::BadParameter, detail).naming("add", ""));
+    };
+
+    let min = query.get("min").map(String::from);
+    let max = query.get("max").map(String::from);
+    Ok(Addition { amount: amount.into(), min, max })
 }
 
 /// `DELETE /v1/kv/{bucket}/{key...}`. Answers 204 even if there was no value.
 pub(crate) async fn delete(call: Call<'_>) -> HandlerResult {
-    let Call { state, parts, rest, .. } = call;
-    let key = path::key(rest)?;
-    let query = Query::parse(parts.uri.query(), &DELETE_PARAMS)?;
+    let key = path::key(call.rest)?;
+    let query = Query::parse(call.parts.uri.query(), &DELETE_PARAMS)?;
     let Checked { mut asked, condition, .. } = Checked::of_call(&call, Verb::Delete, key, &query)?;
-    let timing = call.timing;
+
+    let Call { state, parts, timing, .. } = call;
     let _memory = state.reserve_rewrite(&asked).await?;
     let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
-    write::answer(state, Write::new(state, &asked, Operation::Delete, condition)?, timing)
-        .await
-        .map(Reply::into_response)
+
+    let write = Write::new(state, &asked, Operation::Delete, condition)?;
+    write::answer(state, write, timing).await.map(Reply::into_response)
 }
 
 fn body_limits(state: &HttpState, asked: &ObjectRequest) -> BodyLimits {
     BodyLimits { bytes_max: asked.value_bytes_max(state), stall: state.limits().body_stall() }
 }
 
-/// Refuses what only a PATCH with a body can have.
-fn check_refresh(asked: &ObjectRequest, sent: &Preconditions<'_>) -> Result<(), Problem> {
-    sent.of_change()?;
+/// Checks a PATCH without a body. It must set a TTL, and cannot have `If-None-Match` or `keep_ttl`.
+fn check_renewal(asked: &ObjectRequest, preconditions: &Preconditions<'_>) -> Result<(), Problem> {
+    // Called only because it refuses `If-None-Match`.
+    preconditions.of_change()?;
+
     if asked.document.keeps_ttl {
         return Err(Problem::parameter("keep_ttl", "true", "keep_ttl on a PATCH with a body"));
     }
+
     if !asked.document.sets_ttl {
-        let problem =
-            Problem::new(Kind::BadParameter, "Rondo-Ttl is missing; a PATCH without a body changes a value's TTL");
-        return Err(problem.naming("Rondo-Ttl", "").allowing(TtlError.to_string()));
+        let detail = "Rondo-Ttl is missing; a PATCH without a body changes a value's TTL";
+        return Err(Problem::new(Kind::BadParameter, detail).naming("Rondo-Ttl", "").allowing(TtlError.to_string()));
     }
+
     Ok(())
 }
 
-/// Only the type tells the two kinds of patch apart: an array is also a merge patch, which replaces the whole value. So steps
-/// that come with neither type are refused.
-async fn patch_of(parts: &Parts, body: Bytes) -> Result<Operation, Problem> {
-    let sent =
-        parts.headers.get(CONTENT_TYPE).map(|sent| String::from_utf8_lossy(sent.as_bytes()).to_ascii_lowercase());
-    let sent = sent.unwrap_or_default();
-    if sent.starts_with("application/json-patch") {
+/// Decides whether a body is a JSON Patch or a merge patch.
+///
+/// Only the `Content-Type` tells them apart. A JSON Patch is an array of operations, but an array is also a valid merge
+/// patch, which replaces the whole value. So a body that looks like a JSON Patch and has neither type is refused.
+async fn patch_operation(parts: &Parts, body: Bytes) -> Result<Operation, Problem> {
+    let content_type = match parts.headers.get(CONTENT_TYPE) {
+        Some(value) => String::from_utf8_lossy(value.as_bytes()).to_ascii_lowercase(),
+        None => String::new(),
+    };
+    if content_type.starts_with("application/json-patch") {
         return Ok(Operation::JsonPatch(body));
     }
-    // A merge patch may begin with a byte order mark, so steps are also looked for behind one.
-    let json = Json::new(&body.slice_ref(rondo_text::without_mark(&body)));
-    if sent.starts_with("application/merge-patch") || !aside(body.len(), move || json.looks_like_json_patch()).await {
+    if content_type.starts_with("application/merge-patch") {
         return Ok(Operation::Patch(body));
     }
+
+    // A merge patch may begin with a byte order mark, so the check must look behind one.
+    let json = Json::new(&body.slice_ref(rondo_text::without_mark(&body)));
+    let looks_like_json_patch = aside(body.len(), move || json.looks_like_json_patch()).await;
+    if !looks_like_json_patch {
+        return Ok(Operation::Patch(body));
+    }
+
     let detail = format!(
         "the body looks like a JSON Patch, but as a merge patch it would replace the whole value; send it as \
          {JSON_PATCH_TYPE} to apply its operations in a linearizable bucket, or as {MERGE_PATCH_TYPE} to store the \
          array"
     );
-    let problem = Problem::new(Kind::MediaType, detail).naming("Content-Type", &sent).outcome(Outcome::NotApplied);
-    Err(problem.allowing(format!("{JSON_PATCH_TYPE}, {MERGE_PATCH_TYPE}")))
+    let problem = Problem::new(Kind::MediaType, detail).naming("Content-Type", &content_type);
+    Err(problem.outcome(Outcome::NotApplied).allowing(format!("{JSON_PATCH_TYPE}, {MERGE_PATCH_TYPE}")))
 }
 
+/// Refuses a PATCH with a body, in a bucket whose values cannot be patched.
 async fn refuse_body(state: &HttpState, asked: &ObjectRequest, incoming: &mut RequestBody) -> Result<(), Problem> {
+    // With a limit of zero, any body is too large.
     let limits = BodyLimits { bytes_max: 0, stall: state.limits().body_stall() };
-    let refused = |problem: Problem| match problem.kind() {
-        Kind::ValueTooLarge => Problem::new(
-            Kind::BadRequest,
-            format!(
+
+    match body::collect_small(incoming, limits).await {
+        Ok(_) => Ok(()),
+        Err(problem) if problem.kind() == Kind::ValueTooLarge => {
+            let detail = format!(
                 "a PATCH in this bucket cannot have a body; a merge patch needs a linearizable bucket or \
                  conflict=merge, and a JSON Patch needs a linearizable bucket; {}",
                 how_to_convert(asked, "conflict=merge")
-            ),
-        ),
-        _ => problem,
-    };
-    body::collect_small(incoming, limits).await.map(drop).map_err(refused)
+            );
+            Err(Problem::new(Kind::BadRequest, detail))
+        }
+        Err(problem) => Err(problem),
+    }
 }
 
-/// Refuses to repeat an addition that a document may have forgotten. For a register, its leader checks that.
+/// Handles the parameter `repeats`, which marks an increment as a retry. Its value is the context that the client had
+/// before its first attempt.
+///
+/// If the key may have forgotten that attempt, the retry could count twice, and must be refused. This function checks
+/// that for a document. For a register, the leader checks it.
 async fn note_retry(
     state: &HttpState,
     asked: &mut ObjectRequest,
@@ -268,24 +339,25 @@ async fn note_retry(
     timing: &mut RequestTiming,
 ) -> Result<(), Problem> {
     if asked.idempotency_key.is_none() {
-        return Err(Problem::parameter(
-            "repeats",
-            context,
-            "repeats together with the Idempotency-Key of the first attempt",
-        ));
+        let allowed = "repeats together with the Idempotency-Key of the first attempt";
+        return Err(Problem::parameter("repeats", context, allowed));
     }
+
     let refused = |_| Problem::parameter("repeats", context, "a context from a response for this key");
     let (seen, _) = asked.tokens.open_with_seen_fields(&asked.key, context).map_err(refused)?;
+
     if asked.bucket.holds_documents() {
-        // The first attempt may have gone to another site.
+        // Read a majority of all replicas, because the first attempt may have gone to another site.
         asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n, ConsistencyLevel::Quorum);
         let read = get::fetch(state, asked, timing).await;
         let read =
             read.map_err(|failure| failed(state, failure, asked, RequestKind::Read).outcome(Outcome::Unknown))?;
+
         if read.object.may_forget_increments_after(&seen) {
             return Err(failed(state, Failure::OutcomeForgotten, asked, RequestKind::Write));
         }
     }
+
     asked.document.repeats = Some(seen);
     Ok(())
 }

@@ -1,4 +1,11 @@
-//! Reads of a field of a JSON value, and of a document's conflicts (docs/start/documents.md).
+//! The parts of a request that look inside a JSON value (docs/start/documents.md).
+//!
+//! A GET with `field` returns one field of the value. A GET with `conflicts` also returns a document's *conflicts*:
+//! where concurrent writes have set a field to different values, the document shows one and keeps the others.
+//!
+//! A document's context token also records the *seen fields*, which tell a later write which fields its client has
+//! seen. All this takes time in proportion to the JSON, so `aside` moves the work to another thread if the value is
+//! large.
 
 use bytes::Bytes;
 use http::header::HeaderName;
@@ -15,7 +22,8 @@ use crate::telemetry::request_timing::RequestTiming;
 
 pub(crate) const CONFLICTS: HeaderName = HeaderName::from_static("rondo-conflicts");
 
-/// Replaces the only value of a key by the part that the client has asked for.
+/// Replaces the value of `version` in `object` with the JSON that the client has asked for: the requested field, or the
+/// value together with its conflicts. The caller then replies as if this were the stored value.
 pub(crate) async fn narrow(
     state: &HttpState,
     asked: &ObjectRequest,
@@ -23,82 +31,122 @@ pub(crate) async fn narrow(
     object: &mut Object,
 ) -> Result<(), Problem> {
     let DocumentOptions { field, wants_conflicts, .. } = &asked.document;
-    let (dot, name, value) = (version.dot, version.name(), version.value.unwrap_or_default());
-    let (bytes, field) = (value.len(), field.clone());
+    let dot = version.dot;
+    let version_name = version.name();
+    let value = version.value.unwrap_or_default();
+
+    let bytes = value.len();
+    let field = field.clone();
     let select = move || document::select(&value, &field).map(|part| part.map(|part| value.slice_ref(part)));
+
     let Some(part) = aside(bytes, select).await? else {
         let (_, token) = conflicts_and_token(state, asked, Box::new(object.clone())).await;
-        let problem = Problem::new(Kind::NoSuchField, "the field does not exist in the value")
-            .header(CONTEXT, header_text(token));
-        // With the ETag, a client can set the field on the condition that the value has not changed.
-        return Err(match ETag::of([name]).map(|etag| quoted(etag.as_str())) {
-            Some((name, value)) => problem.header(name, value),
-            None => problem,
-        });
+        return Err(no_such_field(token, ETag::of([version_name])));
     };
+
     let part = if *wants_conflicts { with_conflicts(&part, object) } else { part };
     for version in object.siblings.iter_mut().filter(|version| version.dot == dot) {
-        (version.value, version.metadata.content_type) = (Some(part.clone()), JSON.into());
+        version.value = Some(part.clone());
+        version.metadata.content_type = JSON.into();
     }
     Ok(())
 }
 
-/// Names an array as the cause of a failed addition. The replica keeps an array as one value, so it says only that it has found
-/// no number, although a GET with the same pointer may return one.
+/// The error for a missing field. It has the ETag, so that the client can set the field on the condition that the value
+/// has not changed.
+fn no_such_field(token: String, etag: Option<ETag>) -> Problem {
+    let problem = Problem::new(Kind::NoSuchField, "the field does not exist in the value");
+    let problem = problem.header(CONTEXT, header_text(token));
+
+    let Some(etag) = etag else { return problem };
+    let (name, value) = quoted(etag.as_str());
+    problem.header(name, value)
+}
+
+/// Improves the error of an increment that has failed because its field is inside an array.
+///
+/// A replica treats an array as one opaque value, so it reports only that it has found no number. That would confuse
+/// the client, because a GET with the same pointer may well return a number.
 pub(super) async fn explain_not_a_number(
     state: &HttpState,
     asked: &ObjectRequest,
     problem: Problem,
     timing: &mut RequestTiming,
 ) -> Problem {
+    // The pointer can only lead into an array if one of its names is an index, or `-` for the array's end.
     let field = &asked.document.field;
-    let Some(place) = field.iter().position(|name| name == "-" || name.parse::<usize>().is_ok()) else {
+    let Some(first_index) = field.iter().position(|name| name == "-" || name.parse::<usize>().is_ok()) else {
         return problem;
     };
+
+    // An object can have such names too, so only the stored value can tell.
     let Ok(read) = get::fetch(state, asked, timing).await else { return problem };
     let value = read.object.live(state.service().wall_us()).find_map(|version| version.value.clone());
-    let (value, field) = (value.unwrap_or_default(), field.clone());
-    if !aside(value.len(), move || leads_through_array(&value, &field, place)).await {
+    let value = value.unwrap_or_default();
+
+    let field = field.clone();
+    let is_inside_array = aside(value.len(), move || leads_through_array(&value, &field, first_index)).await;
+    if !is_inside_array {
         return problem;
     }
+
     problem.with_detail(
         "the field is inside an array, which add does not support; keep the number in an object, or change it with a \
          JSON Patch in a linearizable bucket; nothing was written",
     )
 }
 
-/// Whether one of the names from `first` on is looked up in an array.
+/// Whether any of the names from position `first` on is looked up in an array.
 fn leads_through_array(value: &[u8], names: &[String], first: usize) -> bool {
-    let above = Vec::from_iter((first..names.len()).map(|count| &names[..count]));
-    document::select_each(value, &above)
-        .is_ok_and(|parts| parts.iter().any(|part| matches!(part, Ok(Some([b'[', ..])))))
+    // Each name is looked up in the part of the value that the names before it lead to.
+    let parent_paths: Vec<_> = (first..names.len()).map(|count| &names[..count]).collect();
+    let Ok(parents) = document::select_each(value, &parent_paths) else { return false };
+
+    parents.iter().any(|parent| matches!(parent, Ok(Some([b'[', ..]))))
 }
 
+/// Returns `{"value":…,"conflicts":{"/pointer":[…],…}}`.
 fn with_conflicts(value: &[u8], object: &Object) -> Bytes {
-    let member = |(pointer, values): (String, Vec<Vec<u8>>)| {
-        let mut member = Vec::new();
-        push(&mut member, &pointer, &[(); 0]);
-        member.splice(member.len() - 1..member.len() - 1, values.join(&b','));
-        member
-    };
-    let members: Vec<_> = object.conflicts().0.into_iter().map(member).collect();
+    let conflicts = object.conflicts().0;
+    let members: Vec<_> = conflicts.into_iter().map(|(pointer, values)| conflict_member(&pointer, &values)).collect();
     [b"{\"value\":", value, b",\"conflicts\":{", &members.join(&b','), b"}}"].concat().into()
 }
 
-/// The number of the object's conflicts, and the context for a client that has read it.
+/// Returns `"/pointer":[value,…]`.
+fn conflict_member(pointer: &str, values: &[Vec<u8>]) -> Vec<u8> {
+    // The values are JSON already. So write the member with an empty array, and insert them before its closing bracket.
+    let mut member = Vec::new();
+    push(&mut member, pointer, &[(); 0]);
+
+    let closing_bracket = member.len() - 1;
+    member.splice(closing_bracket..closing_bracket, values.join(&b','));
+    member
+}
+
+/// Returns the number of the object's conflicts, and the context token for a client that has read the object.
 pub(super) async fn conflicts_and_token(
     state: &HttpState,
     asked: &ObjectRequest,
     object: Box<Object>,
 ) -> (usize, String) {
-    let (version, seen) = (seen_fields_version(state), asked.seen(&object).into_owned());
+    let version = seen_fields_version(state);
+    let seen = asked.seen(&object).into_owned();
     let bytes = object.document_bytes();
-    let (count, seen_fields, seen) =
-        aside(bytes, move || (object.conflicts().count(), object.seen_fields_at(version, &seen), seen)).await;
-    (count, asked.tokens.seal_with_seen_fields(&asked.key, &seen, &seen_fields))
+
+    // The closure may run on another thread, so it takes ownership of `seen` and hands it back.
+    let inspect = move || {
+        let conflicts = object.conflicts().count();
+        let seen_fields = object.seen_fields_at(version, &seen);
+        (conflicts, seen_fields, seen)
+    };
+    let (conflicts, seen_fields, seen) = aside(bytes, inspect).await;
+
+    let token = asked.tokens.seal_with_seen_fields(&asked.key, &seen, &seen_fields);
+    (conflicts, token)
 }
 
-/// The cluster version that decides the form of a sight. Any member may get the sight back, and all can read the first form.
+/// The cluster version that determines how seen fields are encoded. A client may send its token back to any member, so
+/// all of them must be able to decode it. Until the version is known, this is the first encoding, which all can read.
 pub(crate) fn seen_fields_version(state: &HttpState) -> ClusterVersion {
     state.view().map_or(ClusterVersion::FIRST, |view| view.cluster_version())
 }

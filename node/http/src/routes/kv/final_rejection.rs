@@ -1,13 +1,14 @@
-//! Tells the client of a rejected retry when no other attempt of its write can have an effect.
+//! Tells the client of a rejected retry when no other attempt of its write can take effect either.
 //!
-//! A rejection usually speaks for one attempt only:
+//! Usually a 412 says only that this attempt was not applied. An earlier attempt may still be applied later:
 //!
 //! 1. Ann PUTs with `If-None-Match: *`. Her node freezes, and she retries at another one.
 //! 2. Bob has created the key meanwhile, so the retry gets a 412.
 //! 3. Bob deletes the key. The frozen node resumes, and applies Ann's first attempt.
 //!
-//! With `If-Match` in a linearizable bucket, step 3 cannot happen, because a replaced ETag never returns. The retry's
-//! `Idempotency-Age` also proves that no earlier attempt was applied, or the response would be a replay or `outcome-forgotten`.
+//! With `If-Match` in a linearizable bucket, step 3 cannot happen, because a replaced ETag never returns. If the retry
+//! has an `Idempotency-Age`, no earlier attempt was applied in the past either, or the response would have been a
+//! replay or `outcome-forgotten`. Such a rejection is *final*, and gets the header `Idempotency-Final`.
 
 use http::HeaderValue;
 use rondo_coordinator::Failure;
@@ -25,15 +26,21 @@ use crate::state::HttpState;
 pub(super) struct ExpectedETags(Box<[ETag]>);
 
 impl ExpectedETags {
+    /// Returns `None` if a rejection of this write cannot be final.
     pub(super) fn of(state: &HttpState, write: &Write<'_>) -> Option<Self> {
         let Some(Condition::AnyOf(etags)) = &write.change.condition else { return None };
 
-        // An empty list stands in for the condition of a put that has expired. An earlier attempt had the real condition.
-        if etags.is_empty() || !write.asked.bucket.is_linearizable() {
+        // An empty list stands in for the condition of a put whose `expires` has passed. An earlier attempt had the
+        // real condition, which is not known here.
+        if etags.is_empty() {
             return None;
         }
 
-        write.asked.idempotency_key?.age()?;
+        let is_retry_with_age = write.asked.idempotency_key.is_some_and(|key| key.age().is_some());
+        if !write.asked.bucket.is_linearizable() || !is_retry_with_age {
+            return None;
+        }
+
         if state.view().ok()?.cluster_version() < ClusterVersion::FINAL_REJECTIONS {
             return None;
         }
@@ -50,6 +57,7 @@ impl ExpectedETags {
     }
 }
 
+/// Marks a rejection as final.
 pub(super) fn mark(problem: Problem) -> Problem {
     reached("final rejections");
     problem.header(IDEMPOTENCY_FINAL, HeaderValue::from_static("true"))

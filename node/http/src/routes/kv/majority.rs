@@ -1,9 +1,15 @@
-//! Explains the failure of a request that needs a majority of all replicas, although its W asks for fewer. The counts of such a
-//! failure are those of W, so they do not show the cause (docs/start/consistency.md, "Local quorums").
+//! Explains the failure of a request that needs a majority of all replicas, although its W asks for fewer.
+//!
+//! For example, a key has three replicas in each of two regions, and one region is down. A write with `w=local-quorum`
+//! succeeds, but the same write with a condition fails, because a condition needs four of the six replicas. The error
+//! counts replicas against W, so it does not show that cause (docs/start/consistency.md, "Local quorums").
+//!
+//! Handlers pass such errors through [`Need::explain`]. If the request would have succeeded without needing the
+//! majority, that function replaces the message with one that names the cause and an alternative.
 
 use rondo_coordinator::sites::site;
 use rondo_coordinator::{Conditions, ConsistencyLevel, QuorumKind};
-use rondo_ring::{Liveness, NodeId};
+use rondo_ring::{Liveness, NodeId, View};
 
 use crate::problem::{Kind, Problem};
 use crate::request::params::RequestKind;
@@ -17,14 +23,14 @@ pub(crate) enum Need {
     /// A put whose `expires` has passed, which checks that the key has no value.
     ExpiredPut,
     Renewal,
-    /// The parameter `repeats` of an addition.
+    /// The retry of an increment with the parameter `repeats`.
     Retry,
     /// A batch line that reads the versions which it replaces.
     Replacement,
 }
 
 impl Need {
-    /// The cause, and a request that needs only W.
+    /// Two phrases for the message: the cause, and an alternative request that needs only W.
     fn words(self) -> (&'static str, &'static str) {
         match self {
             Self::Condition => ("the condition", "write without the condition"),
@@ -46,19 +52,24 @@ impl Need {
         }
     }
 
-    /// Names this need as the cause of a problem, if it is. Only the detail changes.
+    /// Rewrites the message of a problem if this need has caused it. Nothing else about the problem changes.
     pub(crate) fn explain(self, state: &HttpState, asked: &ObjectRequest, problem: Problem) -> Problem {
-        if !matches!(problem.kind(), Kind::Unavailable | Kind::TimedOut) || asked.bucket.is_linearizable() {
+        let lacks_replicas = matches!(problem.kind(), Kind::Unavailable | Kind::TimedOut);
+
+        // In a linearizable bucket, every request needs a majority, and the message says so already.
+        if !lacks_replicas || asked.bucket.is_linearizable() {
             return problem;
         }
-        match Situation::of(state, asked).and_then(|situation| situation.detail(self, problem.detail())) {
+
+        let Some(situation) = Situation::of(state, asked) else { return problem };
+        match situation.detail(self, problem.detail()) {
             Some(detail) => problem.with_detail(&detail),
             None => problem,
         }
     }
 }
 
-/// A set of nodes, and how many of them this node can reach.
+/// The size of a set of nodes, and how many of them this node can reach.
 #[derive(Clone, Copy, Debug)]
 struct Count {
     reachable: usize,
@@ -66,6 +77,12 @@ struct Count {
 }
 
 impl Count {
+    fn of(state: &HttpState, view: &View, nodes: &[NodeId]) -> Self {
+        let is_reachable = |node: NodeId| view.liveness(node) != Liveness::Down && !state.service().is_failing(node);
+        let reachable = nodes.iter().filter(|node| is_reachable(**node)).count();
+        Self { reachable, all: nodes.len() }
+    }
+
     fn majority(self) -> usize {
         self.all / 2 + 1
     }
@@ -78,12 +95,14 @@ impl Count {
 /// What a request has asked for, and what this node knows about the replicas of its key.
 struct Situation {
     w: ConsistencyLevel,
-    /// The reachable nodes that can stand in for replicas. None in a strict quorum.
+    /// The number of reachable nodes that can stand in for replicas. Zero for a strict quorum.
     fallbacks: usize,
+    /// The bucket property that says whether each site evaluates conditions by itself.
     conditions: Conditions,
     replicas: Count,
     /// The replicas in this node's site.
     local: Count,
+    /// The cluster's voters. It takes a majority of them to change a bucket property.
     voters: Count,
     /// Such as `n4 is down, n5 is down`.
     missing: String,
@@ -93,39 +112,51 @@ impl Situation {
     fn of(state: &HttpState, asked: &ObjectRequest) -> Option<Self> {
         let view = state.view().ok()?;
         let topology = view.topology();
-        let is_reachable =
-            |node: &&NodeId| view.liveness(**node) != Liveness::Down && !state.service().is_failing(**node);
-        let count = |nodes: &[NodeId]| Count { reachable: nodes.iter().filter(is_reachable).count(), all: nodes.len() };
         let n = view.replication(asked.key.bucket(), asked.bucket.first_n());
         let placement = view.placement(asked.key.token(), n);
+
         let mut local = placement.read_set().to_vec();
         local.retain(|node| site(topology, *node) == site(topology, view.this()));
-        let fallbacks = count(&view.fallbacks(asked.key.token(), n)).reachable;
+        let fallbacks = Count::of(state, &view, &view.fallbacks(asked.key.token(), n)).reachable;
+
         Some(Self {
             w: asked.options.w,
             fallbacks: if asked.options.quorum == QuorumKind::Sloppy { fallbacks } else { 0 },
             conditions: asked.bucket.conditions,
-            replicas: count(placement.read_set()),
-            local: count(&local),
-            voters: count(topology.voters()),
+            replicas: Count::of(state, &view, placement.read_set()),
+            local: Count::of(state, &view, &local),
+            voters: Count::of(state, &view, topology.voters()),
             missing: missing_replicas(state, asked, RequestKind::Read).unwrap_or_default(),
         })
     }
 
-    /// `None` if the request would have failed without this need too.
+    /// The message that replaces `plain`, or `None` if this need is not to blame for the failure.
     fn detail(&self, need: Need, plain: &str) -> Option<String> {
-        let stays_in_site = self.w == ConsistencyLevel::LocalQuorum && need.can_stay_in_site(self.conditions);
-        if stays_in_site || !self.meets_w_without_majority() {
+        // In this case, the request has not needed a majority of all replicas.
+        if self.w == ConsistencyLevel::LocalQuorum && need.can_stay_in_site(self.conditions) {
             return None;
         }
+
+        // The request would have failed without this need too.
+        if !self.meets_w_without_majority() {
+            return None;
+        }
+
         let (cause, alternative) = need.words();
         let Count { reachable, all } = self.replicas;
         let rule =
             format!("{cause} needs {} of the key's {all} replicas even with w={}", self.replicas.majority(), self.w);
+
+        // As far as this node knows, a majority is reachable. Either the coordinator has noticed failures that this
+        // node has not, or the cause is a different one. So the message stays, and a conditional write also gets the
+        // rule.
         if self.replicas.has_majority() {
-            // The coordinator may miss replicas that this node does not miss yet, or the cause is another one.
-            return (need == Need::Condition).then(|| format!("{plain}; {rule}, unlike a write without a condition"));
+            if need != Need::Condition {
+                return None;
+            }
+            return Some(format!("{plain}; {rule}, unlike a write without a condition"));
         }
+
         let regional = self.regional_advice(need).unwrap_or_default();
         Some(format!(
             "{rule}, but only {reachable} can be reached: {}; retry later, or {alternative}{regional}",
@@ -133,6 +164,7 @@ impl Situation {
         ))
     }
 
+    /// Whether a plain write with this W can succeed now, and could do so without a majority of the replicas.
     fn meets_w_without_majority(&self) -> bool {
         let (needed, reachable) = match self.w {
             ConsistencyLevel::One => (1, self.replicas.reachable),
@@ -141,16 +173,21 @@ impl Situation {
             ConsistencyLevel::LocalQuorum => (self.local.majority(), self.local.reachable),
             ConsistencyLevel::EachQuorum | ConsistencyLevel::All => return false,
         };
-        needed <= reachable && needed < self.replicas.majority() + self.fallbacks
+
+        let can_meet_w = needed <= reachable;
+        let needs_less_than_majority = needed < self.replicas.majority() + self.fallbacks;
+        can_meet_w && needs_less_than_majority
     }
 
-    /// How this site could check the condition by itself.
+    /// Advice on how this site could evaluate the condition by itself, if enough of its own replicas are reachable.
     fn regional_advice(&self, need: Need) -> Option<String> {
         if need != Need::Condition || !self.local.has_majority() {
             return None;
         }
+
         let advice = "; with w=local-quorum and the bucket property conditions=regional, each site checks conditions \
              independently, so writes in two sites can both succeed";
+
         let is_possible = self.conditions == Conditions::Regional || self.voters.has_majority();
         let obstacle =
             if is_possible { "" } else { "; the property cannot be set here until a majority of voters are reachable" };

@@ -1,4 +1,8 @@
-//! The ETag of a missing key. A program that sends back the ETag of its read then has a condition in every case.
+//! Decides whether a read of a missing key returns an ETag.
+//!
+//! A missing key has the special ETag [`ABSENT_ETAG`]. A program that reads a key and sends the ETag back with its
+//! write then has a conditional write whether or not the key existed. The read lines of batches and transactions return
+//! this ETag, except to clients up to release 0.4, which take any ETag as proof that there is a value.
 
 use http::HeaderMap;
 use http::header::{ACCEPT, ACCEPT_ENCODING, USER_AGENT};
@@ -9,7 +13,7 @@ use crate::problem::{Kind, Problem};
 use crate::routes::kv::objects::quoted;
 use crate::state::HttpState;
 
-/// The Rust library and the command line of the releases that take any ETag as proof of a value.
+/// How the `User-Agent` of the Rust library and the command line begins in the releases up to 0.4.
 const EARLIER_AGENTS: [&str; 4] = ["rondo/0.1.", "rondo/0.2.", "rondo/0.3.", "rondo/0.4."];
 
 /// Whether a line that reads a missing key returns [`ABSENT_ETAG`].
@@ -25,22 +29,32 @@ impl AbsentETag {
         if is_current && !is_earlier_library(headers) { Self::Sent } else { Self::Omitted }
     }
 
-    /// Adds the ETag to the problem of a read, if that has found no value.
+    /// Adds the ETag to the error of a read that has found no value. Returns any other error unchanged.
     pub(crate) fn add_to(self, problem: Problem) -> Problem {
-        let (Self::Sent, Kind::NoSuchKey | Kind::Deleted) = (self, problem.kind()) else { return problem };
+        let is_missing = matches!(problem.kind(), Kind::NoSuchKey | Kind::Deleted);
+        if !is_missing || matches!(self, Self::Omitted) {
+            return problem;
+        }
+
         let (name, value) = quoted(ABSENT_ETAG);
         problem.header(name, value)
     }
 }
 
-/// The Python library up to 0.4.0 sends neither `User-Agent` nor `Accept`. The same goes for Python's `http.client`, but that
-/// sends `Accept-Encoding: identity`. Any other encoding may have been added by a proxy.
+/// Whether the request comes from one of our own clients of release 0.4 or earlier.
 fn is_earlier_library(headers: &HeaderMap) -> bool {
-    match headers.get(USER_AGENT) {
-        Some(agent) => EARLIER_AGENTS.iter().any(|known| agent.as_bytes().starts_with(known.as_bytes())),
-        None if headers.contains_key(ACCEPT) => false,
-        None => headers.get(ACCEPT_ENCODING).is_none_or(|encoding| encoding != "identity"),
+    if let Some(agent) = headers.get(USER_AGENT) {
+        return EARLIER_AGENTS.iter().any(|known| agent.as_bytes().starts_with(known.as_bytes()));
     }
+
+    // The Python library up to 0.4.0 can only be recognised by sending neither `User-Agent` nor `Accept`.
+    if headers.contains_key(ACCEPT) {
+        return false;
+    }
+
+    // Python's own `http.client` sends neither header too, but it sends `Accept-Encoding: identity`. Any other encoding
+    // may have been added by a proxy in front of our library.
+    headers.get(ACCEPT_ENCODING).is_none_or(|encoding| encoding != "identity")
 }
 
 #[cfg(test)]

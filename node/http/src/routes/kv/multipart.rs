@@ -1,4 +1,6 @@
-//! The versions of a key as `multipart/mixed` (RFC 2046, section 5.1). Each part has the raw value and its own headers.
+//! Encodes the versions of a key as `multipart/mixed` (RFC 2046, section 5.1), for a GET that accepts this type.
+//!
+//! Each part has one version's headers and its raw value. Unlike in the JSON list, binary values need no base64.
 
 use bytes::Bytes;
 use http::HeaderMap;
@@ -12,7 +14,12 @@ use crate::routes::kv::objects;
 /// The media type without its boundary.
 pub(crate) const TYPE: &str = "multipart/mixed";
 
+/// The room that is reserved for the boundary and the headers of each part.
+const PART_OVERHEAD_BYTES: usize = 512;
+
+/// An encoded list of versions.
 pub(crate) struct Multipart {
+    /// The media type, including the boundary.
     pub(crate) content_type: String,
     pub(crate) body: Bytes,
 }
@@ -20,27 +27,36 @@ pub(crate) struct Multipart {
 /// Makes one part for each version. The same versions always give the same bytes. `etag` is the ETag of the whole set.
 pub(crate) fn list(etag: &ETag, siblings: &[&Sibling]) -> Multipart {
     let boundary = boundary(etag, siblings);
-    let values: usize = siblings.iter().filter_map(|sibling| sibling.value.as_ref()).map(Bytes::len).sum();
-    let mut body = Vec::with_capacity(values + (siblings.len() + 1) * 512);
+    let value_bytes: usize = siblings.iter().filter_map(|sibling| sibling.value.as_ref()).map(Bytes::len).sum();
+    let mut body = Vec::with_capacity(value_bytes + (siblings.len() + 1) * PART_OVERHEAD_BYTES);
+
     for sibling in siblings {
         body.extend_from_slice(b"--");
         body.extend_from_slice(boundary.as_bytes());
         body.extend_from_slice(b"\r\n");
+
         push_headers(&mut body, sibling);
         body.extend_from_slice(b"\r\n");
+
         body.extend_from_slice(sibling.value.as_deref().unwrap_or_default());
         body.extend_from_slice(b"\r\n");
     }
+
+    // Two more dashes mark the last boundary.
     body.extend_from_slice(b"--");
     body.extend_from_slice(boundary.as_bytes());
     body.extend_from_slice(b"--\r\n");
+
     Multipart { content_type: format!("{TYPE}; boundary={boundary}"), body: body.into() }
 }
 
 fn push_headers(out: &mut Vec<u8>, sibling: &Sibling) {
     let mut headers = HeaderMap::with_capacity(8);
     describe(&mut headers, sibling);
-    headers.extend(ETag::of([sibling.name()]).map(|etag| objects::quoted(etag.as_str())));
+    if let Some(etag) = ETag::of([sibling.name()]) {
+        headers.extend([objects::quoted(etag.as_str())]);
+    }
+
     for (name, value) in &headers {
         out.extend_from_slice(name.as_str().as_bytes());
         out.extend_from_slice(b": ");
@@ -49,15 +65,20 @@ fn push_headers(out: &mut Vec<u8>, sibling: &Sibling) {
     }
 }
 
-/// A boundary that is in none of the values. The loop ends, because the values are finite.
+/// Finds a boundary that occurs in none of the values. It is a hash of the ETag rather than random, so that the same
+/// versions always get the same boundary.
 fn boundary(etag: &ETag, siblings: &[&Sibling]) -> String {
+    // The loop ends, because the values can contain only so many of the candidates.
     let mut attempt = 0;
     loop {
         let boundary = format!("rondo-{:016x}", xxh3_64_with_seed(etag.as_str().as_bytes(), attempt));
+
         let mut values = siblings.iter().filter_map(|sibling| sibling.value.as_ref());
-        if !values.any(|value| memmem::find(value, boundary.as_bytes()).is_some()) {
+        let is_in_a_value = values.any(|value| memmem::find(value, boundary.as_bytes()).is_some());
+        if !is_in_a_value {
             return boundary;
         }
+
         attempt += 1;
     }
 }

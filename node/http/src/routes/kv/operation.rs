@@ -1,5 +1,11 @@
-//! A write of one key, checked and ready to be carried out. Single requests, lines of a batch, deletes of many keys and
-//! Terraform all build one, so the same rules apply to them.
+//! Turns what a client asks for, an [`Operation`], into a [`Write`] that is ready for the coordinator.
+//!
+//! Single requests, the lines of batches and transactions, bulk deletes and Terraform all build their writes here, so
+//! the same rules apply to all of them. An operation is refused if its bucket or the cluster version does not support
+//! it.
+//!
+//! A write either stores its value as it is, or carries an [`Edit`]: an instruction that the replica applies to the
+//! stored JSON. Patches are edits, and so is every write in a bucket of documents.
 
 use bytes::Bytes;
 use rondo_coordinator::Outcome;
@@ -18,7 +24,7 @@ use crate::routes::kv::objects::{JSON, ObjectRequest};
 use crate::state::HttpState;
 use crate::telemetry::request_id::WriteName;
 
-/// The buckets in which a write can build on the stored value, for messages.
+/// How error messages name the buckets that support patches and increments.
 const EDITING_BUCKETS: &str = "a linearizable bucket, or one with conflict=merge";
 
 /// What a client asks for.
@@ -36,109 +42,115 @@ pub(crate) enum Operation {
     Delete,
 }
 
-/// The edit in the JSON of an operation, or why it has none.
-type Reading = Result<Action, DocumentError>;
+/// The result of parsing the JSON body of an edit.
+type ParsedAction = Result<Action, DocumentError>;
 
 impl Operation {
-    /// If the operation has an edit as JSON: its size, and the work of reading it.
-    fn json(&self, asked: &ObjectRequest) -> Option<(usize, impl FnOnce() -> Reading + use<>)> {
-        let (json, read): (_, fn(&[u8]) -> Reading) = match self {
+    /// If the body must be parsed as an edit, returns its size and a function that parses it. The caller decides on
+    /// which thread to run that function.
+    fn json_parser(&self, asked: &ObjectRequest) -> Option<(usize, impl FnOnce() -> ParsedAction + use<>)> {
+        let (json, parse): (_, fn(&[u8]) -> ParsedAction) = match self {
             Self::Put(json, _) if asked.bucket.holds_documents() => {
-                (json, |it| Fields::of_document(it).map(Action::Replace))
+                (json, |json| Fields::of_document(json).map(Action::Replace))
             }
-            Self::Patch(json) => (json, |it| Fields::of_patch(it).map(Action::Patch)),
-            Self::JsonPatch(json) => (json, |it| JsonPatch::parse(it).map(Action::JsonPatch)),
+            Self::Patch(json) => (json, |json| Fields::of_patch(json).map(Action::Patch)),
+            Self::JsonPatch(json) => (json, |json| JsonPatch::parse(json).map(Action::JsonPatch)),
             _ => return None,
         };
+
         let json = json.clone();
-        Some((json.len(), move || read(&json)))
+        Some((json.len(), move || parse(&json)))
     }
 }
 
-/// What decides how a write is carried out and answered. The renewal of a document is a `Patch` that changes no field.
+/// The kind of a write, which decides how it is carried out and what its reply contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteKind {
     Put,
+    /// A merge patch or a JSON Patch. The renewal of a document is also a `Patch`, which changes no field.
     Patch,
+    /// An increment by this amount, whose sum must stay within these bounds.
     Add(i64, Bounds),
     Renew,
     Delete,
 }
 
-/// An operation with all that its request and its bucket say about it.
+/// A value with its metadata. A delete or a renewal has no value.
+#[derive(Default)]
+pub(super) struct Content {
+    pub(super) value: Option<Bytes>,
+    pub(super) metadata: Metadata,
+}
+
+impl Content {
+    fn new(value: Bytes, metadata: Metadata) -> Self {
+        Self { value: Some(value), metadata }
+    }
+}
+
+/// An operation, combined with the options of its request and the properties of its bucket.
 pub(crate) struct Write<'a> {
     /// The key, the quorums, the deadline and the `Idempotency-Key`.
     pub(super) asked: &'a ObjectRequest,
     pub(crate) kind: WriteKind,
     /// The value or the edit, with the context, the condition and the TTL.
     pub(crate) change: Box<Change>,
+    /// Whether the client has asked, with `Prefer`, to get the value back.
     pub(super) preferred: PreferredReturn,
 }
 
 impl<'a> Write<'a> {
-    /// Parses the operation, and refuses it if its bucket or the cluster cannot carry it out. For one that may have a large body,
-    /// call [`of_body`](Self::of_body).
+    /// Parses the operation, and refuses it if its bucket or the cluster cannot carry it out. If the operation may have
+    /// a large body, call [`of_body`](Self::of_body) instead.
     pub(crate) fn new(
         state: &HttpState,
         asked: &'a ObjectRequest,
         operation: Operation,
         condition: Option<Condition>,
     ) -> Result<Self, Problem> {
-        let reading = operation.json(asked).map(|(_, read)| read());
-        Self::checked(state, asked, (operation, reading), condition)
+        let action = operation.json_parser(asked).map(|(_, parse)| parse());
+        Self::build(state, asked, operation, action, condition)
     }
 
-    /// Like [`new`](Self::new), but much JSON is read on another thread.
+    /// Like [`new`](Self::new), but parses large JSON on another thread.
     pub(crate) async fn of_body(
         state: &HttpState,
         asked: &'a ObjectRequest,
         operation: Operation,
         condition: Option<Condition>,
     ) -> Result<Self, Problem> {
-        let reading = match operation.json(asked) {
-            Some((bytes, read)) => Some(aside(bytes, read).await),
+        let action = match operation.json_parser(asked) {
+            Some((bytes, parse)) => Some(aside(bytes, parse).await),
             None => None,
         };
-        Self::checked(state, asked, (operation, reading), condition)
+        Self::build(state, asked, operation, action, condition)
     }
 
-    fn checked(
+    /// `action` is the parsed body, if the operation has a [parser](Operation::json_parser).
+    fn build(
         state: &HttpState,
         asked: &'a ObjectRequest,
-        (operation, reading): (Operation, Option<Reading>),
+        operation: Operation,
+        action: Option<ParsedAction>,
         condition: Option<Condition>,
     ) -> Result<Self, Problem> {
+        // A write has at most one condition: either on its fields or on its ETag.
         let condition = field_conditions::or(asked, condition)?;
-        let action = || reading.expect("invariant: the JSON of an edit has been read");
-        let (bucket, is_document) = (&asked.bucket, asked.bucket.holds_documents());
-        let (kind, content, edit) = match operation {
-            Operation::Put(json, metadata) if is_document => replacement(json, metadata, action())?,
-            Operation::Put(value, metadata) => (WriteKind::Put, Some((value, metadata)), None),
-            Operation::Patch(patch) => {
-                let edit = partial_edit(state, asked, action)?;
-                (WriteKind::Patch, Some((patch, of_type(JSON))), Some(edit))
-            }
-            Operation::JsonPatch(patch) => json_patch(state, asked, patch, action())?,
-            Operation::Add(sent) => addition(state, asked, &sent)?,
-            Operation::Renew if is_document => {
-                let edit = partial_edit(state, asked, || Ok(Action::Refresh))?;
-                (WriteKind::Patch, Some((Bytes::new(), of_type(JSON))), Some(edit))
-            }
-            Operation::Renew => (WriteKind::Renew, None, None),
-            Operation::Delete => (WriteKind::Delete, None, is_document.then(|| Edit::new(Action::Delete))),
-        };
+        let Effect { kind, content, edit } = effect_of(state, asked, operation, action)?;
+
         let edit = edit.map(|edit| {
             let bytes_max = u32::try_from(asked.value_bytes_max(state)).unwrap_or(u32::MAX);
             Box::new(Edit { bytes_max, seen_fields: asked.document.seen_fields.clone(), ..edit })
         });
-        let (value, metadata) = content.unzip();
+
+        let bucket = &asked.bucket;
         let change = Box::new(Change {
             context: asked.context.clone(),
             blind: bucket.blind_put,
             conflict: bucket.conflict,
             condition,
-            value,
-            metadata: metadata.unwrap_or_default(),
+            value: content.value,
+            metadata: content.metadata,
             ttl: asked.options.ttl,
             siblings_max: bucket.max_siblings,
             edit,
@@ -150,11 +162,13 @@ impl<'a> Write<'a> {
         Ok(Self { asked, kind, change, preferred: PreferredReturn::Nothing })
     }
 
-    /// The name that all attempts of the write share, if it has an `Idempotency-Key`. The `ttl` is no part of it, because a client may
-    /// compute for each attempt how much time is left.
+    /// The name by which replicas recognise all attempts of this write, if it has an `Idempotency-Key`. It is derived
+    /// from that key, the content and the kind of write. The TTL is left out, because a client may compute for each
+    /// attempt how much time is left.
     pub(crate) fn name(&self) -> Option<WriteName> {
         let key = self.asked.idempotency_key?;
-        // Receipts on disk depend on these numbers.
+
+        // These numbers must not change, because receipts on disk depend on them.
         let kind = match self.kind {
             WriteKind::Renew => return Some(key.of_renewal()),
             WriteKind::Put => 0,
@@ -165,64 +179,119 @@ impl<'a> Write<'a> {
         Some(key.of(self.change.value.as_ref(), &self.change.metadata).of_kind(kind))
     }
 
-    /// Makes this put replace all that the key has, and store these versions [beside](Change::beside) its own.
+    /// Makes this put replace all versions of the key, and store `versions` as siblings [beside](Change::beside) its
+    /// own.
     pub(crate) fn with_beside(mut self, versions: Box<[Change]>) -> Self {
         self.change.beside = Some(versions);
         self
     }
 
-    /// Turns this put into a version that another one stores beside its own.
+    /// Turns this put into a sibling that another put can store through [`with_beside`](Self::with_beside).
     pub(crate) fn into_version(self, state: &HttpState) -> Change {
         let name = self.name();
+        let write_id = match name {
+            Some(name) => name.id,
+            None => state.ids().write_id(),
+        };
+
         let mut version = *self.change;
-        version.metadata.write_id = name.map_or_else(|| state.ids().write_id(), |name| name.id).get();
+        version.metadata.write_id = write_id.get();
         version.attempt.fingerprint = name.map(|name| name.fingerprint);
         version
     }
 }
 
-/// The kind of an operation, its value, and its edit of a JSON value.
-type Parsed = (WriteKind, Option<(Bytes, Metadata)>, Option<Edit>);
-
-/// Parses the PUT of a document.
-fn replacement(json: Bytes, metadata: Metadata, action: Reading) -> Result<Parsed, Problem> {
-    if !metadata.content_encoding.is_empty() {
-        let encoding = String::from_utf8_lossy(&metadata.content_encoding);
-        return Err(Problem::parameter(
-            "Content-Encoding",
-            &encoding,
-            "no Content-Encoding in a bucket with conflict=merge",
-        ));
-    }
-    let edit = Edit::new(action.map_err(not_applied)?);
-    Ok((WriteKind::Put, Some((json, Metadata { content_type: JSON.into(), ..metadata })), Some(edit)))
+/// The parts of a write that depend on its operation.
+struct Effect {
+    kind: WriteKind,
+    content: Content,
+    edit: Option<Edit>,
 }
 
-fn json_patch(state: &HttpState, asked: &ObjectRequest, patch: Bytes, action: Reading) -> Result<Parsed, Problem> {
+impl Effect {
+    fn of_patch(body: Bytes, edit: Edit) -> Self {
+        Self { kind: WriteKind::Patch, content: Content::new(body, of_type(JSON)), edit: Some(edit) }
+    }
+}
+
+/// Works out what an operation does in the request's bucket, or refuses it.
+#[inline]
+fn effect_of(
+    state: &HttpState,
+    asked: &ObjectRequest,
+    operation: Operation,
+    action: Option<ParsedAction>,
+) -> Result<Effect, Problem> {
+    let action = || action.expect("invariant: the JSON of an edit has been read");
+    let is_document = asked.bucket.holds_documents();
+
+    match operation {
+        Operation::Put(json, metadata) if is_document => replace_document(json, metadata, action()),
+        Operation::Put(value, metadata) => {
+            Ok(Effect { kind: WriteKind::Put, content: Content::new(value, metadata), edit: None })
+        }
+        Operation::Patch(patch) => {
+            let edit = partial_edit(state, asked, action())?;
+            Ok(Effect::of_patch(patch, edit))
+        }
+        Operation::JsonPatch(patch) => json_patch(state, asked, patch, action()),
+        Operation::Add(addition) => increment(state, asked, &addition),
+        Operation::Renew if is_document => {
+            let edit = partial_edit(state, asked, Ok(Action::Refresh))?;
+            Ok(Effect::of_patch(Bytes::new(), edit))
+        }
+        Operation::Renew => Ok(Effect { kind: WriteKind::Renew, content: Content::default(), edit: None }),
+        Operation::Delete => {
+            let edit = if is_document { Some(Edit::new(Action::Delete)) } else { None };
+            Ok(Effect { kind: WriteKind::Delete, content: Content::default(), edit })
+        }
+    }
+}
+
+/// The PUT of a document.
+fn replace_document(json: Bytes, metadata: Metadata, action: ParsedAction) -> Result<Effect, Problem> {
+    if !metadata.content_encoding.is_empty() {
+        let encoding = String::from_utf8_lossy(&metadata.content_encoding);
+        let allowed = "no Content-Encoding in a bucket with conflict=merge";
+        return Err(Problem::parameter("Content-Encoding", &encoding, allowed));
+    }
+
+    let edit = Edit::new(action.map_err(not_applied)?);
+    let content = Content::new(json, Metadata { content_type: JSON.into(), ..metadata });
+    Ok(Effect { kind: WriteKind::Put, content, edit: Some(edit) })
+}
+
+/// A JSON Patch, which only a linearizable bucket supports.
+fn json_patch(state: &HttpState, asked: &ObjectRequest, patch: Bytes, action: ParsedAction) -> Result<Effect, Problem> {
     if !asked.can_edit() {
-        return Err(Problem::new(
-            Kind::BadRequest,
-            format!("a JSON Patch needs a linearizable bucket; {}", how_to_convert(asked, "mode=linearizable")),
-        ));
+        let detail =
+            format!("a JSON Patch needs a linearizable bucket; {}", how_to_convert(asked, "mode=linearizable"));
+        return Err(Problem::new(Kind::BadRequest, detail));
     }
     if asked.bucket.holds_documents() {
         return Err(not_applied(DocumentError::NeedsRegister));
     }
+
     if state.view()?.cluster_version() < ClusterVersion::GUARDED_EDITS {
         return Err(Problem::new(Kind::MediaType, "a JSON Patch works once the upgrade of the cluster is finished"));
     }
+
     let has_extensions = matches!(&action, Ok(Action::JsonPatch(steps)) if steps.has_extensions());
     if has_extensions && state.view()?.cluster_version() < ClusterVersion::RICH_UPDATES {
         let detail = "rondo-add and rondo-max work once the upgrade of the cluster is finished";
         return Err(Problem::new(Kind::BadRequest, detail).outcome(Outcome::NotApplied));
     }
-    let edit = partial_edit(state, asked, || action)?;
-    Ok((WriteKind::Patch, Some((patch, of_type(JSON))), Some(edit)))
+
+    let edit = partial_edit(state, asked, action)?;
+    Ok(Effect::of_patch(patch, edit))
 }
 
-fn addition(state: &HttpState, asked: &ObjectRequest, sent: &Addition) -> Result<Parsed, Problem> {
-    let text = &sent.amount;
-    let (amount, bounds) = (whole_number("add", text)?, bounds(state, asked, sent)?);
+/// An increment of the whole value, or of one of its fields.
+fn increment(state: &HttpState, asked: &ObjectRequest, addition: &Addition) -> Result<Effect, Problem> {
+    let text = &addition.amount;
+    let amount = whole_number("add", text)?;
+    let bounds = parse_bounds(state, asked, addition)?;
+
     if !asked.can_edit() {
         let detail = format!(
             "{} is an eventual bucket; adding to a number needs {EDITING_BUCKETS}; {}",
@@ -231,38 +300,53 @@ fn addition(state: &HttpState, asked: &ObjectRequest, sent: &Addition) -> Result
         );
         return Err(Problem::new(Kind::BadParameter, detail).naming("add", text).allowing(EDITING_BUCKETS));
     }
-    let (path, is_whole) = (Path::new(&asked.document.field)?, asked.document.field.is_empty());
-    // The value is that of the request, so that an Idempotency-Key cannot be used for another one.
+
+    let path = Path::new(&asked.document.field)?;
+    let is_whole_value = asked.document.field.is_empty();
+
+    // An increment has no body, so a description of the request stands in as its value. The write's name is derived
+    // from the value, which keeps an `Idempotency-Key` from being reused for a different increment.
     let range = if bounds == Bounds::NONE { String::new() } else { format!(" {} {}", bounds.min, bounds.max) };
-    let content =
-        (format!("{text}{range}{}", path.pointer()).into(), of_type(if is_whole { "text/plain" } else { JSON }));
-    // A register adds to its whole value without an edit, so that works at every cluster version.
-    let needs_edit = !asked.bucket.is_linearizable() || !is_whole || asked.document.keeps_ttl;
-    let edit = needs_edit.then(|| partial_edit(state, asked, || Ok(Action::Add(path, amount)))).transpose()?;
-    Ok((WriteKind::Add(amount, bounds), Some(content), edit))
+    let description = format!("{text}{range}{}", path.pointer());
+    let content_type = if is_whole_value { "text/plain" } else { JSON };
+    let content = Content::new(description.into(), of_type(content_type));
+
+    // A register can add to its whole value without an edit, so that case works at every cluster version.
+    let needs_edit = !asked.bucket.is_linearizable() || !is_whole_value || asked.document.keeps_ttl;
+    let edit = if needs_edit { Some(partial_edit(state, asked, Ok(Action::Add(path, amount)))?) } else { None };
+
+    Ok(Effect { kind: WriteKind::Add(amount, bounds), content, edit })
 }
 
-/// Parses `min` and `max`. In an eventual bucket, two replicas could each allow an addition, and cross a bound together.
-fn bounds(state: &HttpState, asked: &ObjectRequest, sent: &Addition) -> Result<Bounds, Problem> {
-    let bound = |name: &str, text: Option<&str>, default: i64| {
-        let Some(text) = text else { return Ok(default) };
-        if !asked.bucket.is_linearizable() {
-            return Err(Problem::parameter(name, text, "min and max in a linearizable bucket only"));
-        }
-        if state.view()?.cluster_version() < ClusterVersion::GUARDED_EDITS {
-            return Err(Problem::parameter(name, text, "min and max once the upgrade of the cluster is finished"));
-        }
-        whole_number(name, text)
-    };
-    let (min, max) = (bound("min", sent.min.as_deref(), i64::MIN)?, bound("max", sent.max.as_deref(), i64::MAX)?);
+/// Parses the `min` and `max` of an increment.
+fn parse_bounds(state: &HttpState, asked: &ObjectRequest, addition: &Addition) -> Result<Bounds, Problem> {
+    let min = parse_bound(state, asked, "min", addition.min.as_deref())?.unwrap_or(i64::MIN);
+    let max = parse_bound(state, asked, "max", addition.max.as_deref())?.unwrap_or(i64::MAX);
+
     if min > max {
-        return Err(Problem::parameter(
-            "min",
-            &min.to_string(),
-            format!("a number no higher than max, which is {max}"),
-        ));
+        let allowed = format!("a number no higher than max, which is {max}");
+        return Err(Problem::parameter("min", &min.to_string(), allowed));
     }
     Ok(Bounds { min, max })
+}
+
+fn parse_bound(
+    state: &HttpState,
+    asked: &ObjectRequest,
+    name: &str,
+    text: Option<&str>,
+) -> Result<Option<i64>, Problem> {
+    let Some(text) = text else { return Ok(None) };
+
+    // In an eventual bucket, two replicas could each allow an increment, and cross the bound together.
+    if !asked.bucket.is_linearizable() {
+        return Err(Problem::parameter(name, text, "min and max in a linearizable bucket only"));
+    }
+    if state.view()?.cluster_version() < ClusterVersion::GUARDED_EDITS {
+        return Err(Problem::parameter(name, text, "min and max once the upgrade of the cluster is finished"));
+    }
+
+    whole_number(name, text).map(Some)
 }
 
 fn whole_number(name: &str, text: &str) -> Result<i64, Problem> {
@@ -270,26 +354,22 @@ fn whole_number(name: &str, text: &str) -> Result<i64, Problem> {
 }
 
 /// An edit that builds on the stored value. The value keeps its TTL unless the request sets one.
-fn partial_edit(
-    state: &HttpState,
-    asked: &ObjectRequest,
-    action: impl FnOnce() -> Result<Action, DocumentError>,
-) -> Result<Edit, Problem> {
+fn partial_edit(state: &HttpState, asked: &ObjectRequest, action: ParsedAction) -> Result<Edit, Problem> {
     if !asked.can_edit() {
-        return Err(Problem::new(
-            Kind::BadRequest,
-            format!("a patch needs {EDITING_BUCKETS}; {}", how_to_convert(asked, "conflict=merge")),
-        ));
+        let detail = format!("a patch needs {EDITING_BUCKETS}; {}", how_to_convert(asked, "conflict=merge"));
+        return Err(Problem::new(Kind::BadRequest, detail));
     }
     if state.view()?.cluster_version() < ClusterVersion::DOCUMENTS {
         let detail = "patches, field and keep_ttl work once the upgrade of the cluster is finished";
         return Err(Problem::new(Kind::BadRequest, detail));
     }
+
+    let action = action.map_err(not_applied)?;
     let keeps_ttl = asked.document.keeps_ttl || !asked.document.sets_ttl;
-    Ok(Edit { keeps_ttl, ..Edit::new(action().map_err(not_applied)?) })
+    Ok(Edit { keeps_ttl, ..Edit::new(action) })
 }
 
-/// The end of an error for an operation that only another kind of bucket has.
+/// The advice that ends the error for an operation which needs another kind of bucket.
 pub(super) fn how_to_convert(asked: &ObjectRequest, kind: &str) -> String {
     format!("to change the bucket's kind, run `rondo bucket convert {} {kind}`", asked.key.bucket())
 }
@@ -298,6 +378,7 @@ fn not_applied(error: DocumentError) -> Problem {
     Problem::from(error).outcome(Outcome::NotApplied)
 }
 
+/// Metadata that has only a content type.
 pub(super) fn of_type(content_type: &'static str) -> Metadata {
     Metadata { content_type: content_type.into(), ..Metadata::default() }
 }

@@ -1,4 +1,11 @@
-//! Refuses the writes that could grow a bucket which has reached its quota.
+//! Enforces bucket quotas: once a bucket is full, the writes that could make it grow are refused.
+//!
+//! Every write passes [`check`] before it goes to the coordinator. Two kinds of write to a full bucket need a read
+//! first:
+//!
+//! - A PUT that replaces a register's value with one that is no larger is allowed after all ([`excuse`]).
+//! - A delete is always allowed. But if its key does not exist, its tombstone would be a new row, so the delete
+//!   succeeds without storing anything ([`may_add_tombstone`] and [`read_absence`]).
 
 use bytes::Bytes;
 use rondo_coordinator::{Outcome, ReadAnswer};
@@ -14,73 +21,111 @@ use crate::routes::kv::operation::{Write, WriteKind};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
-/// Refuses a write that could grow its bucket, if that has reached its quota. A restore is exempt: the client that has done the
-/// damage may have filled the bucket too, and raising the quota would let it continue.
-pub(crate) fn check(state: &HttpState, Write { asked, kind, change, .. }: &Write<'_>) -> Result<(), Problem> {
+/// Refuses a write that could grow a bucket which has reached its quota.
+pub(crate) fn check(state: &HttpState, write: &Write<'_>) -> Result<(), Problem> {
+    let Write { asked, kind, change, .. } = write;
     let bucket = asked.key.bucket();
-    let is_limited = || can_grow(*kind, change) && !asked.client.restores(bucket);
-    let Some(quota) = asked.bucket.quota.filter(|_| is_limited()) else { return Ok(()) };
-    let bytes = asked.bucket.footprint().bytes(&asked.key, change.value_bytes() + metadata_bytes(&change.metadata));
-    state.service().usage().quotas().admit(bucket, quota, bytes).map_err(|used| {
-        let detail = format!(
-            "the bucket {bucket} holds {used} bytes, and its quota is {quota}; delete keys, or raise the quota"
-        );
-        // The first attempt may be what has filled the bucket.
-        let outcome = if is_retry(asked) { Outcome::Unknown } else { Outcome::NotApplied };
-        Problem::new(Kind::OverQuota, detail).outcome(outcome)
-    })
+
+    let Some(quota) = asked.bucket.quota else { return Ok(()) };
+    if !can_grow(*kind, change) {
+        return Ok(());
+    }
+
+    // An operator's restore is exempt. The client that damaged the data may have filled the bucket too, and raising the
+    // quota would let that client continue.
+    if asked.client.restores(bucket) {
+        return Ok(());
+    }
+
+    let content_bytes = change.value_bytes() + metadata_bytes(&change.metadata);
+    let bytes = asked.bucket.footprint().bytes(&asked.key, content_bytes);
+    let Err(used) = state.service().usage().quotas().admit(bucket, quota, bytes) else { return Ok(()) };
+
+    // If this is a retry, its first attempt may have succeeded, and may be what has filled the bucket.
+    let outcome = if is_retry(asked) { Outcome::Unknown } else { Outcome::NotApplied };
+    let detail =
+        format!("the bucket {bucket} holds {used} bytes, and its quota is {quota}; delete keys, or raise the quota");
+    Err(Problem::new(Kind::OverQuota, detail).outcome(outcome))
 }
 
-/// Returns the `refusal` of [`check`], unless the write replaces a known version of a register by one that is no larger. Clients
-/// renew their locks like this.
+/// Allows a write that [`check`] has refused, if it replaces a known version of a register with a value that is no
+/// larger. Clients renew their locks like this. For any other write, returns the `refusal`.
 pub(super) async fn excuse(
     state: &HttpState,
-    Write { asked, kind, change, .. }: &Write<'_>,
+    write: &Write<'_>,
     refusal: Problem,
     timing: &mut RequestTiming,
 ) -> Result<(), Problem> {
+    let Write { asked, kind, change, .. } = write;
+
+    let is_register_put = *kind == WriteKind::Put && asked.bucket.is_linearizable();
     let names_version = matches!(change.condition, Some(Condition::AnyOf(_))) || change.context.is_some();
-    if *kind != WriteKind::Put || !asked.bucket.is_linearizable() || !names_version {
+    if !is_register_put || !names_version {
         return Err(refusal);
     }
+
     let read = get::fetch(state, asked, timing).await;
     let read = read.map_err(|failure| failed(state, failure, asked, RequestKind::Write))?;
-    let size = |value: &Option<Bytes>, metadata| value.as_ref().map_or(0, Bytes::len) + metadata_bytes(metadata);
-    let stored = read.object.live(state.service().wall_us()).map(|it| size(&it.value, &it.metadata)).max();
-    if Some(size(&change.value, &change.metadata)) <= stored { Ok(()) } else { Err(refusal) }
+
+    let live = read.object.live(state.service().wall_us());
+    let stored_bytes = live.map(|version| version_bytes(version.value.as_ref(), &version.metadata)).max();
+    let new_bytes = version_bytes(change.value.as_ref(), &change.metadata);
+
+    match stored_bytes {
+        Some(stored_bytes) if new_bytes <= stored_bytes => Ok(()),
+        _ => Err(refusal),
+    }
 }
 
-/// Whether this is a plain delete in a bucket that has reached its quota. Its tombstone could be a new row.
-pub(super) fn may_add_tombstone(state: &HttpState, Write { asked, kind, change, .. }: &Write<'_>) -> bool {
+/// Whether this is a delete without a context or a condition, in a bucket that has reached its quota. If the key does
+/// not exist, the tombstone of such a delete would be a new row.
+pub(super) fn may_add_tombstone(state: &HttpState, write: &Write<'_>) -> bool {
+    let Write { asked, kind, change, .. } = write;
     let Some(quota) = asked.bucket.quota else { return false };
+
     let is_plain_delete = *kind == WriteKind::Delete && change.context.is_none() && change.condition.is_none();
-    let bytes = asked.bucket.footprint().bytes(&asked.key, 0);
-    is_plain_delete && state.service().usage().quotas().admit(asked.key.bucket(), quota, bytes).is_err()
+    let tombstone_bytes = asked.bucket.footprint().bytes(&asked.key, 0);
+    is_plain_delete && state.service().usage().quotas().admit(asked.key.bucket(), quota, tombstone_bytes).is_err()
 }
 
-/// Returns the read that shows that there is nothing to delete. It reaches all the versions that the delete would replace.
+/// Reads the key of a delete, and returns the result if it shows that there is nothing to delete. Returns `None` if the
+/// key exists or the read fails.
 pub(super) async fn read_absence(
     state: &HttpState,
     asked: &ObjectRequest,
     timing: &mut RequestTiming,
 ) -> Option<ReadAnswer> {
-    let (mut asked, now) = (asked.clone(), state.service().now());
+    // The read must reach all the versions that the delete would replace.
+    let mut asked = asked.clone();
     asked.options.r = asked.options.w.at_least_quorum(asked.bucket.n, asked.options.w);
-    // If the read fails, the delete is written, and needs time for that.
+
+    // The read gets half of the remaining time. If it fails, the delete is written, and needs the other half.
+    let now = state.service().now();
     asked.deadline = now + asked.deadline.saturating_sub(now) / 2;
+
     let read = get::fetch(state, &asked, timing).await.ok()?;
-    (read.object.siblings.is_empty() || read.object.is_unwritten_register()).then_some(read)
+    let is_absent = read.object.siblings.is_empty() || read.object.is_unwritten_register();
+    is_absent.then_some(read)
 }
 
+/// Whether the write could make its bucket larger.
 fn can_grow(kind: WriteKind, change: &Change) -> bool {
+    let deletes_or_renews = matches!(kind, WriteKind::Delete | WriteKind::Renew);
     let renews_document = change.edit.as_ref().is_some_and(|edit| matches!(edit.action, Action::Refresh));
-    // A put whose `expires` has passed gets this condition, which never holds.
+
+    // A put whose `expires` has passed gets an empty list of ETags as its condition, which never holds.
     let stores_nothing = matches!(&change.condition, Some(Condition::AnyOf(etags)) if etags.is_empty());
-    !matches!(kind, WriteKind::Delete | WriteKind::Renew) && !renews_document && !stores_nothing
+
+    !deletes_or_renews && !renews_document && !stores_nothing
 }
 
+/// Whether the client has marked the request as a retry, with `Idempotency-Age` or `repeats`.
 fn is_retry(asked: &ObjectRequest) -> bool {
     asked.idempotency_key.is_some_and(|key| key.age().is_some()) || asked.document.repeats.is_some()
+}
+
+fn version_bytes(value: Option<&Bytes>, metadata: &Metadata) -> usize {
+    value.map_or(0, Bytes::len) + metadata_bytes(metadata)
 }
 
 fn metadata_bytes(metadata: &Metadata) -> usize {

@@ -1,4 +1,11 @@
-//! Requests on objects of linearizable buckets, where each key is a register (`coordinator/src/register.rs`).
+//! Reads and writes in linearizable buckets, where each key is a register (`coordinator/src/register.rs`).
+//!
+//! The handlers for single keys come here instead of starting a quorum read or write. The request goes to the key's
+//! leader, and the result is given the same shape as in an eventual bucket, so the rest of a handler is the same.
+//!
+//! In these buckets, a write with a context is conditional: the register must still be as the client has seen it. So a
+//! context must also say whether there was a value. If there was none, it contains the special dot [`NO_VALUE`]. Once a
+//! deleted row has been reaped, nothing else tells the context of the delete from the context of the deleted value.
 
 use rondo_coordinator::put::Origin;
 use rondo_coordinator::{Failure, ReadAnswer, RegisterAnswer, RegisterRequest, WriteAnswer};
@@ -23,18 +30,23 @@ pub(crate) async fn read(
             narrow_context(&mut read.object, state.service().wall_us());
             Ok(read)
         }
-        // No node answers a read like this.
+        // No node sends these in response to a read.
         RegisterAnswer::Written { .. } | RegisterAnswer::Intent(_) => Err(Failure::Busy),
     }
 }
 
-/// Gives a register the context that its reader gets.
+/// Replaces a register's context with the one that its reader gets, which names only the current version.
 pub(crate) fn narrow_context(register: &mut Object, now_us: u64) {
-    register.context = register.register().map_or_else(CausalContext::default, |version| {
-        // Without the lower counters, which other versions may get after a restore.
-        let no_value = (!version.is_live(now_us)).then_some(NO_VALUE);
-        [version.name(), version.dot].into_iter().chain(no_value).collect()
-    });
+    let Some(version) = register.register() else {
+        register.context = CausalContext::default();
+        return;
+    };
+
+    // The lower counters are left out, because other versions may get them after a restore. The version's name, by
+    // which clients know it, differs from its dot if a later leader has had to write it again.
+    let dots = [version.name(), version.dot];
+    let no_value = if version.is_live(now_us) { None } else { Some(NO_VALUE) };
+    register.context = dots.into_iter().chain(no_value).collect();
 }
 
 /// Writes or deletes a register, or adds to the number that it holds as text.
@@ -46,33 +58,37 @@ pub(super) async fn write(
     timing: &mut RequestTiming,
 ) -> Result<WriteAnswer, Failure> {
     debug_assert_ne!(change.metadata.write_id, 0, "without an id, a second leader would repeat the write");
-    let RegisterAnswer::Written { write, sum } = carry_out(state, asked, operation(change, kind), timing).await? else {
-        // No node answers a write like this.
+
+    let answer = carry_out(state, asked, operation(change, kind), timing).await?;
+    let RegisterAnswer::Written { write, sum } = answer else {
+        // No node sends anything else in response to a write.
         return Err(Failure::Busy);
     };
-    Ok(written(WriteAnswer { sum, ..write }, kind))
+
+    Ok(with_client_context(WriteAnswer { sum, ..write }, kind))
 }
 
-/// What the leader is to do for a write.
+/// The operation that the key's leader runs for a write.
 pub(crate) fn operation(change: Box<Change>, kind: WriteKind) -> Operation {
     match kind {
-        // An edit makes its addition by itself. Without bounds, it travels in the form that earlier releases know.
-        WriteKind::Add(summand, bounds) if change.edit.is_none() || bounds != Bounds::NONE => {
-            Operation::Add(summand, bounds, change)
+        // An increment with an edit needs no `Add`, because the edit does the adding. Unless it has bounds, it is sent
+        // as an ordinary write, which is the form that earlier releases know.
+        WriteKind::Add(amount, bounds) if change.edit.is_none() || bounds != Bounds::NONE => {
+            Operation::Add(amount, bounds, change)
         }
         _ => Operation::Write(change),
     }
 }
 
-/// Gives a write the context for its client.
-pub(super) fn written(mut write: WriteAnswer, kind: WriteKind) -> WriteAnswer {
+/// Completes the context of a successful write: after a delete, the client has seen that there is no value.
+pub(super) fn with_client_context(mut write: WriteAnswer, kind: WriteKind) -> WriteAnswer {
     if kind == WriteKind::Delete {
         write.context.insert(NO_VALUE);
     }
     write
 }
 
-/// Gives a refusal the context for its client.
+/// Completes the context of a failed condition: if the key has no ETag, the client has seen that there is no value.
 pub(crate) fn refusal(mut failure: Failure) -> Failure {
     if let Failure::ConditionFailed { etag: None, context, .. } = &mut failure {
         context.insert(NO_VALUE);
@@ -80,12 +96,16 @@ pub(crate) fn refusal(mut failure: Failure) -> Failure {
     failure
 }
 
+/// Passes an operation to the coordinator, and records how long it took.
 async fn carry_out(
     state: &HttpState,
     asked: &ObjectRequest,
     operation: Operation,
     timing: &mut RequestTiming,
 ) -> Result<RegisterAnswer, Failure> {
+    // `reached` is a version counter that the key had before this request began, or 0 if none is known. Whatever an
+    // attempt of the request has written has a higher counter. For a retry with `repeats`, it comes from the client's
+    // context.
     let reached = match &asked.document.repeats {
         Some(seen) => seen.highest(ActorId::REGISTER),
         None if operation.writes() => state.service().counter_reached(&asked.key),
@@ -101,13 +121,16 @@ async fn carry_out(
         deadline: asked.deadline,
         origin: Origin::Client { write_id: state.ids().write_id() },
     };
+
     let before = asked.elapsed(state);
-    let (service, trace) = (state.service(), timing.trace.clone());
-    let Answered { result: answer, steps } = match asked.client.restores(asked.key.bucket()) {
-        true => Box::pin(service.restore_register(request, trace)).await,
-        false => service.register(request, trace).await,
+    let trace = timing.trace.clone();
+    let Answered { result, steps } = if asked.client.restores(asked.key.bucket()) {
+        Box::pin(state.service().restore_register(request, trace)).await
+    } else {
+        state.service().register(request, trace).await
     };
+
     timing.add_steps(steps);
     timing.quorum = Some(asked.elapsed(state).saturating_sub(before));
-    answer.map_err(refusal)
+    result.map_err(refusal)
 }

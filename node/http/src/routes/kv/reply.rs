@@ -1,4 +1,8 @@
-//! The result of a successful request on one key, and its HTTP response. [`result`](crate::routes::bulk::result) renders it as a line.
+//! The result of a successful request on one key, and its HTTP response.
+//!
+//! Reads and writes return a [`Reply`] rather than a response, because they also serve batches and transactions. A
+//! single request ends with [`Reply::into_response`], whereas [`result`](crate::routes::bulk::result) renders a reply
+//! as a line.
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
@@ -16,7 +20,7 @@ use crate::routes::kv::objects::{
 };
 use crate::routes::kv::siblings;
 
-/// Number of headers of a usual response. They are reserved so that the map does not have to grow.
+/// The number of headers in a usual response. Room for them is reserved, so that the map does not have to grow.
 const HEADERS_USUAL: usize = 12;
 
 /// What a read has found, or a write has done. The default is that of an operation without effect.
@@ -31,36 +35,40 @@ pub(crate) struct Reply {
     pub(crate) siblings: Option<usize>,
     /// The number of concurrent values that a document does not show.
     pub(crate) conflicts: usize,
-    /// When a value expires that an edit has changed, or 0.
+    /// When the value expires after a patch, an increment or a renewal. 0 if it does not, and for other requests.
     pub(crate) expires_us: u64,
-    /// Whether a write returns the value, as `Prefer` has asked.
+    /// Whether a write returns the value because the client has sent `Prefer: return=representation`.
     pub(crate) is_representation: bool,
-    /// Whether a write gets the answer of an earlier request with its `Idempotency-Key`.
+    /// Whether the write is a retry, and gets the result of an earlier attempt with the same `Idempotency-Key`.
     pub(crate) is_replayed: bool,
     pub(crate) warning: Option<Warning>,
-    /// For a restore: when the key was last written.
+    /// When the key was last written. Only an operator who is restoring the bucket gets this.
     pub(crate) written: Option<Box<HeaderValue>>,
 }
 
+/// The body of a reply, which also determines its status.
 #[derive(Default)]
 pub(crate) enum Payload {
     #[default]
     Nothing,
     Value(Sibling),
-    /// The client already has this version, or the list of all versions.
+    /// The client already has this version, or, with `None`, the list of all versions.
     Unchanged(Option<Sibling>),
     /// All versions, encoded in this media type.
     List(HeaderValue, Bytes),
-    /// The result of an addition.
+    /// The result of an increment.
     Sum(i64),
 }
 
-/// The replicas that have answered.
+/// How many replicas have acknowledged the request.
 #[derive(Clone, Copy)]
 pub(crate) struct Acks {
     pub(crate) count: u8,
+    /// The replication factor.
     pub(crate) n: u8,
+    /// The number of durable hints for replicas that have missed the write.
     pub(crate) hinted: u8,
+    /// Whether the quorum was sloppy rather than strict.
     pub(crate) sloppy: bool,
 }
 
@@ -77,13 +85,16 @@ impl Reply {
         let status = self.status();
         let mut headers = HeaderMap::with_capacity(HEADERS_USUAL);
         let body = self.payload.into_body(&mut headers);
+
+        // The key's versions, and the quorum that has reported them.
         if let Some(count) = self.siblings {
             headers.insert(SIBLINGS, count.into());
         }
         if let Some(acks) = self.acks {
             acks.add_to(&mut headers);
         }
-        if let Some((name, value)) = self.etag.map(|etag| quoted(etag.as_str())) {
+        if let Some(etag) = self.etag {
+            let (name, value) = quoted(etag.as_str());
             headers.insert(name, value);
         }
         if let Some(token) = self.context {
@@ -95,6 +106,8 @@ impl Reply {
         if self.expires_us != 0 {
             headers.insert(EXPIRES, header_text(siblings::rfc3339(self.expires_us)));
         }
+
+        // How the request was handled.
         if self.is_representation {
             headers.insert(PREFERENCE_APPLIED, HeaderValue::from_static(REPRESENTATION));
         }
@@ -107,6 +120,7 @@ impl Reply {
         if let Some(warning) = self.warning {
             warning.add_to(&mut headers);
         }
+
         let mut response = Response::new(Full::new(body));
         *response.status_mut() = status;
         *response.headers_mut() = headers;
@@ -115,7 +129,8 @@ impl Reply {
 }
 
 impl Payload {
-    /// Also adds the headers that describe the body.
+    /// Returns the body, and adds the headers that describe it. For a stored value, `confine` also adds the headers
+    /// that keep a browser from running it as a page of this node.
     fn into_body(self, headers: &mut HeaderMap) -> Bytes {
         match self {
             Self::Nothing | Self::Unchanged(None) => Bytes::new(),

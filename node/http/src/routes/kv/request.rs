@@ -1,5 +1,9 @@
-//! A request on one key. An HTTP request and a line of a batch or a transaction both parse into a [`KeyRequest`], so
-//! [one check](KeyRequest::check) applies to all three.
+//! Parses and checks a request on one key, before its value is read.
+//!
+//! A single HTTP request has its options in headers and parameters, whereas a line of a batch or a transaction has them
+//! in JSON. Both are first collected into a [`KeyRequest`], so that the same [check](KeyRequest::check) applies to
+//! them. The check fills in the bucket's defaults, and its result is a [`Checked`] request, which the handlers carry
+//! out.
 
 use std::sync::Arc;
 
@@ -26,7 +30,10 @@ use crate::routes::kv::objects::{DocumentOptions, ObjectRequest};
 use crate::state::HttpState;
 use crate::telemetry::request_id::IdempotencyKey;
 
-/// What the check needs from the node. The fuzz targets implement it without a cluster.
+/// How much of an invalid context token an error quotes.
+const QUOTED_TOKEN_CHARS_MAX: usize = 100;
+
+/// What the check needs to know about the node. It is a trait so that the fuzz targets can run without a cluster.
 pub(crate) trait NodeFacts {
     fn bucket(&self, name: &str) -> Arc<Bucket>;
     fn http_limits(&self) -> &HttpLimits;
@@ -67,10 +74,10 @@ impl NodeFacts for HttpState {
 pub(crate) enum Verb {
     Get,
     Put,
-    /// A patch, an addition, or a change of the TTL.
+    /// A patch, an increment or a renewal.
     Edit,
     Delete,
-    /// The line of a transaction that only has a condition.
+    /// A transaction's line that has only a condition.
     Check,
 }
 
@@ -85,20 +92,23 @@ pub(crate) struct KeyRequest<'a, 'q> {
     verb: Verb,
     key: Key,
     options: RondoHeaders<'a>,
-    /// Parameters can also set the options. A line has none.
+    /// The query string, which can also set options. For a line, it is empty.
     query: &'a Query<'q>,
+    /// `If-Match` and `If-None-Match`.
     conditions: Preconditions<'a>,
+    /// The conditions on fields of the stored JSON.
     if_fields: Vec<FieldTest>,
-    /// A condition that was sent as `null`.
+    /// The name of a condition that a line has set to `null`, which may be a [mistake](Self::mistake).
     null_condition: Option<&'static str>,
+    /// The JSON Pointer to the field that is read or incremented.
     field: Option<&'a str>,
     keeps_ttl: bool,
     idempotency_key: Option<IdempotencyKey>,
-    names: &'static Names,
+    names: &'static OptionNames,
 }
 
-/// What errors and warnings call the parts of a request.
-struct Names {
+/// The names of two options in errors and warnings. They are spelt differently in a single request and in a line.
+struct OptionNames {
     if_fields: &'static str,
     context: &'static str,
 }
@@ -106,8 +116,9 @@ struct Names {
 /// A valid request, with the defaults of its bucket.
 pub(crate) struct Checked {
     pub(crate) asked: Box<ObjectRequest>,
-    /// The condition of a write on ETags.
+    /// A write's `If-Match` or `If-None-Match`. Conditions on fields are in `asked`.
     pub(crate) condition: Option<Condition>,
+    /// A read's `If-Match` and `If-None-Match`.
     pub(crate) read_conditions: ReadConditions,
 }
 
@@ -122,47 +133,52 @@ impl Checked {
 }
 
 impl<'a, 'q> KeyRequest<'a, 'q> {
+    /// Collects the options of a single HTTP request.
     fn of_call(call: &'a Call<'_>, verb: Verb, key: Key, query: &'a Query<'q>) -> Result<Self, Problem> {
         if verb != Verb::Put {
             refuse_metadata(call.rare)?;
         }
-        let has_tests = query.has("if_field") || query.has("eq");
+
+        let has_field_tests = query.has("if_field") || query.has("eq");
         Ok(Self {
             verb,
             key,
             query,
             conditions: Preconditions::read(call.rare)?,
             options: RondoHeaders::read(&call.parts.headers)?,
-            if_fields: if has_tests { field_conditions::of_query(query)? } else { Vec::new() },
+            if_fields: if has_field_tests { field_conditions::of_query(query)? } else { Vec::new() },
             null_condition: None,
-            names: &Names { if_fields: "if_field", context: "Rondo-Context" },
+            names: &OptionNames { if_fields: "if_field", context: "Rondo-Context" },
             field: query.get("field"),
             keeps_ttl: query.has("keep_ttl"),
             idempotency_key: IdempotencyKey::read(call.rare)?,
         })
     }
 
-    /// `sent` are the options of this line, and `query` is empty.
+    /// Collects the options of a line, which are in `sent`. The caller passes an empty `query`.
     pub(crate) fn of_line(line: &Line, verb: Verb, key: Key, sent: &'a Options, query: &'a Query<'q>) -> Self {
+        let conditions = Preconditions {
+            if_match: sent.if_match.as_deref().into_iter().collect(),
+            if_none_match: sent.if_none_match.as_deref().into_iter().collect(),
+        };
+        let options = RondoHeaders {
+            r: sent.r.as_deref(),
+            w: sent.w.as_deref(),
+            ttl: sent.ttl.as_deref(),
+            context: sent.context.as_deref(),
+            has_empty_context: line.has_blank("context"),
+            ..RondoHeaders::default()
+        };
+
         Self {
             verb,
             key,
             query,
-            conditions: Preconditions {
-                if_match: sent.if_match.as_deref().into_iter().collect(),
-                if_none_match: sent.if_none_match.as_deref().into_iter().collect(),
-            },
-            options: RondoHeaders {
-                r: sent.r.as_deref(),
-                w: sent.w.as_deref(),
-                ttl: sent.ttl.as_deref(),
-                context: sent.context.as_deref(),
-                has_empty_context: line.has_blank("context"),
-                ..RondoHeaders::default()
-            },
+            conditions,
+            options,
             if_fields: sent.if_fields.clone(),
             null_condition: ["if_match", "if_none_match", "if_fields"].into_iter().find(|name| line.has_blank(name)),
-            names: &Names { if_fields: "if_fields", context: "context" },
+            names: &OptionNames { if_fields: "if_fields", context: "context" },
             field: sent.field.as_deref(),
             keeps_ttl: sent.keep_ttl,
             idempotency_key: None,
@@ -171,6 +187,7 @@ impl<'a, 'q> KeyRequest<'a, 'q> {
 
     /// Refuses what the verb, the bucket, the cluster version or the access token does not allow.
     pub(crate) fn check(self, node: &impl NodeFacts, client: Client) -> Result<Checked, Problem> {
+        // The verb determines which conditions are allowed, and whether a TTL is.
         let (condition, read_conditions) = match self.verb {
             Verb::Get => (None, ReadConditions::read(&self.conditions)?),
             Verb::Delete => (self.conditions.of_change()?, ReadConditions::default()),
@@ -179,18 +196,33 @@ impl<'a, 'q> KeyRequest<'a, 'q> {
         if !matches!(self.verb, Verb::Put | Verb::Edit) {
             self.options.refuse_ttl()?;
         }
+
         let bucket = node.bucket(self.key.bucket());
         let options = self.options.request_options(self.query, &bucket, node.http_limits())?;
+
         let tokens = node.context_tokens()?;
-        let (context, seen_fields) =
-            self.options.context.map(|token| opened(&tokens, &self.key, token)).transpose()?.unzip();
-        let document = self.document_options(seen_fields.unwrap_or_default())?;
+        let (context, seen_fields) = match self.options.context {
+            Some(token) => {
+                let (context, seen_fields) = open_token(&tokens, &self.key, token)?;
+                (Some(context), seen_fields)
+            }
+            None => (None, Bytes::new()),
+        };
+        let document = self.document_options(seen_fields)?;
+
+        // A request that names a TTL but ends up without one has sent `ttl=none`.
         let removes_ttl = document.sets_ttl && options.ttl.is_none();
         if removes_ttl && node.cluster_version()? < ClusterVersion::RICH_UPDATES {
             let name = if self.query.has("ttl") { "ttl" } else { "Rondo-Ttl" };
             return Err(Problem::parameter(name, NO_TTL, "none once the upgrade of the cluster is finished"));
         }
-        let warning = self.mistake(&bucket).map(|mistake| mistake.check(&bucket)).transpose()?;
+
+        // A strict bucket refuses a likely mistake. In any other, the client gets a warning.
+        let warning = match self.mistake(&bucket) {
+            Some(mistake) => Some(mistake.check(&bucket)?),
+            None => None,
+        };
+
         let mut asked = Box::new(ObjectRequest {
             key: self.key,
             bucket,
@@ -206,17 +238,31 @@ impl<'a, 'q> KeyRequest<'a, 'q> {
             warning,
         });
         field_conditions::set(node, &mut asked, self.names.if_fields, &self.if_fields)?;
+
         Ok(Checked { asked, condition, read_conditions })
     }
 
-    /// Finds a write that names a condition, but has none. Beside another condition, a `null` is just a field that is not in use.
+    /// Detects a write that is probably unconditional by accident: it names a condition, but leaves it `null` or empty.
     pub(crate) fn mistake(&self, bucket: &Bucket) -> Option<Mistake> {
-        // Only in a linearizable bucket is a context a condition.
-        let has_empty_context = self.options.has_empty_context && bucket.is_linearizable();
-        let name = self.null_condition.or(has_empty_context.then_some(self.names.context))?;
-        let has_context = self.options.context.is_some() && bucket.is_linearizable();
-        let has_condition = has_context || !self.conditions.is_empty() || !self.if_fields.is_empty();
-        (self.verb != Verb::Get && !has_condition).then_some(Mistake::EmptyCondition(name))
+        let context_is_condition = bucket.is_linearizable();
+
+        let empty_condition = match self.null_condition {
+            Some(name) => name,
+            None if self.options.has_empty_context && context_is_condition => self.names.context,
+            None => return None,
+        };
+
+        if self.verb == Verb::Get {
+            return None;
+        }
+
+        // Beside a real condition, an empty one is just a field that the client does not use.
+        let has_context_condition = self.options.context.is_some() && context_is_condition;
+        if has_context_condition || !self.conditions.is_empty() || !self.if_fields.is_empty() {
+            return None;
+        }
+
+        Some(Mistake::EmptyCondition(empty_condition))
     }
 
     fn document_options(&self, seen_fields: Bytes) -> Result<DocumentOptions, Problem> {
@@ -224,22 +270,33 @@ impl<'a, 'q> KeyRequest<'a, 'q> {
         if wants_conflicts && self.field.is_some() {
             return Err(Problem::parameter("conflicts", "true", "conflicts or field, not both"));
         }
-        let allowed = "a JSON Pointer such as /items/tea, with ~1 for / and ~0 for ~";
-        let names = |pointer| Path::names_of(pointer).ok_or_else(|| Problem::parameter("field", pointer, allowed));
+
+        let field = match self.field {
+            Some(pointer) => parse_pointer(pointer)?,
+            None => Vec::new(),
+        };
+
         Ok(DocumentOptions {
             seen_fields,
             sets_ttl: self.options.ttl.is_some() || self.query.has("ttl"),
             keeps_ttl: self.keeps_ttl,
-            field: self.field.map(names).transpose()?.unwrap_or_default(),
+            field,
             wants_conflicts,
             ..DocumentOptions::default()
         })
     }
 }
 
-fn opened(tokens: &ContextTokens, key: &Key, token: &str) -> Result<(CausalContext, Bytes), Problem> {
+/// Splits the option `field` into the names that lead to the field.
+fn parse_pointer(pointer: &str) -> Result<Vec<String>, Problem> {
+    let allowed = "a JSON Pointer such as /items/tea, with ~1 for / and ~0 for ~";
+    Path::names_of(pointer).ok_or_else(|| Problem::parameter("field", pointer, allowed))
+}
+
+/// Decodes a context token into the causal context and the [bytes that come with it](DocumentOptions::seen_fields).
+fn open_token(tokens: &ContextTokens, key: &Key, token: &str) -> Result<(CausalContext, Bytes), Problem> {
     tokens.open_with_seen_fields(key, token).map_err(|error| {
-        let shown: String = token.chars().take(100).collect();
+        let shown: String = token.chars().take(QUOTED_TOKEN_CHARS_MAX).collect();
         let detail = format!("Rondo-Context: {error}");
         Problem::new(Kind::BadContext, detail)
             .naming("Rondo-Context", &shown)

@@ -1,7 +1,8 @@
-//! The versions of a key as JSON.
+//! Encodes the versions of a key as JSON, for a GET that asks for a list and for the 409 of a key with siblings.
 //!
-//! The members are written one by one, because a stored JSON value must be returned unchanged except for line ends.
-//! Parsing it would change numbers that do not fit a double.
+//! The JSON is written by hand, one member at a time, because a stored JSON value must be returned unchanged except for
+//! line ends. Parsing it would change numbers that do not fit a double. `push(out, name, value)` appends one member,
+//! `"name":value`, and the caller adds the commas and braces.
 
 use std::collections::BTreeMap;
 
@@ -14,29 +15,38 @@ use rondo_storage::versions::{ETag, Metadata, Sibling};
 /// Content type of a list.
 pub(crate) const LIST_TYPE: &str = "application/vnd.rondo.siblings+json";
 
-/// `"context":…,"siblings":[…]`, without the braces around it.
+/// Returns `"context":…,"siblings":[…]` without the braces around it, so that an error response can include it.
 pub(crate) fn list_members(context: &str, siblings: &[&Sibling]) -> Vec<u8> {
     let mut out = Vec::with_capacity(rondo_lines::text_capacity(siblings));
     push(&mut out, "context", &context);
+
     out.extend_from_slice(b",\"siblings\":[");
     for (index, sibling) in siblings.iter().enumerate() {
         if index > 0 {
             out.push(b',');
         }
-        out.push(b'{');
-        push(&mut out, "etag", &etag(sibling));
-        if sibling.metadata.expires_us != 0 {
-            out.push(b',');
-            push(&mut out, "expires", &rfc3339(sibling.metadata.expires_us));
-        }
-        push_rest(&mut out, sibling);
-        out.push(b'}');
+        push_sibling(&mut out, sibling);
     }
     out.push(b']');
+
     out
 }
 
-/// `{"context":…,"siblings":[…]}`.
+/// Appends one version as a JSON object.
+fn push_sibling(out: &mut Vec<u8>, sibling: &Sibling) {
+    out.push(b'{');
+    push(out, "etag", &etag(sibling));
+
+    if sibling.metadata.expires_us != 0 {
+        out.push(b',');
+        push(out, "expires", &rfc3339(sibling.metadata.expires_us));
+    }
+
+    push_rest(out, sibling);
+    out.push(b'}');
+}
+
+/// Returns `{"context":…,"siblings":[…]}`.
 pub(crate) fn list(context: &str, siblings: &[&Sibling]) -> Bytes {
     let mut out = list_members(context, siblings);
     out.insert(0, b'{');
@@ -49,20 +59,25 @@ pub(crate) fn etag(sibling: &Sibling) -> String {
     ETag::of([sibling.name()]).map(|etag| etag.to_string()).unwrap_or_default()
 }
 
-/// `,"content_type":…,"modified":…,"bytes":…` and the value, unless it is a tombstone.
+/// Appends the members of a version that follow its ETag, each after a comma: the content type, the time, the metadata
+/// and, unless the version is a tombstone, the size and the value.
 pub(crate) fn push_rest(out: &mut Vec<u8>, sibling: &Sibling) {
     let Metadata { modified_us, content_encoding, .. } = &sibling.metadata;
     let content_type = content_type(&sibling.metadata);
+
     out.push(b',');
     push(out, "content_type", &content_type);
     out.push(b',');
     push(out, "modified", &rfc3339(*modified_us));
+
     if !content_encoding.is_empty() {
         out.push(b',');
         push(out, "content_encoding", &String::from_utf8_lossy(content_encoding));
     }
+
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     push_metadata(out, sibling.metadata.user.iter().map(|(name, value)| (text(name), text(value))));
+
     if let Some(value) = &sibling.value {
         out.push(b',');
         push(out, "bytes", &value.len());
@@ -71,7 +86,7 @@ pub(crate) fn push_rest(out: &mut Vec<u8>, sibling: &Sibling) {
     }
 }
 
-/// `,"metadata":{…}`, if there is any. These are the `Rondo-Meta-…` headers of the write.
+/// Appends `,"metadata":{…}` with the `Rondo-Meta-…` headers of the write, if it had any.
 pub(crate) fn push_metadata(out: &mut Vec<u8>, metadata: impl Iterator<Item = (String, String)>) {
     let metadata: BTreeMap<_, _> = metadata.collect();
     if !metadata.is_empty() {
@@ -80,7 +95,7 @@ pub(crate) fn push_metadata(out: &mut Vec<u8>, metadata: impl Iterator<Item = (S
     }
 }
 
-/// `"value":…` for JSON that parses, `"text":…` for other UTF-8, `"base64":…` otherwise.
+/// Appends `"value":…` for valid JSON, `"text":…` for other UTF-8, and `"base64":…` for anything else.
 pub(crate) fn push_value(out: &mut Vec<u8>, value: &Bytes, content_type: &str) {
     ValueForm::readable(value, content_type).push(out);
 }

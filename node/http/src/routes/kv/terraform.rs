@@ -1,15 +1,25 @@
-//! `/v1/terraform/{bucket}/{name}`: the states of Terraform and OpenTofu, for their `http` backend.
+//! `/v1/terraform/{bucket}/{name}`: stores the state files of Terraform and OpenTofu, for their `http` backend.
 //!
-//! A state is the object `{name}`. Its lock is the object `{name}.tflock`, with what the client says about itself. A
-//! client creates the lock, reads the state, uploads a new one and deletes the lock.
+//! A state is the object `{name}` in a linearizable bucket. Its lock is the object `{name}.tflock`, which holds the
+//! lock's ID and a description of the client. A client creates the lock, reads the state, uploads a new one and deletes
+//! the lock.
 //!
 //! - **Y6** One client at a time has the lock. It is created only if there is none, and is never replaced.
 //! - **Y7** The next client that gets the lock reads every upload that succeeded before.
 //! - **Y8** An upload never replaces a state that was stored after its client lost the lock.
 //!
-//! No single step can check the lock and write the state, because they are two objects. `force-unlock` can give the
-//! lock to another client between the two. For Y8, an upload replaces only the version of the state that was there
-//! before the check. For Y7, it checks the lock again after the write, and fails if the lock is gone.
+//! The lock and the state are two objects, so no single step can check one and write the other. That allows this race:
+//!
+//! 1. Ann's upload checks the lock, and finds that she holds it.
+//! 2. Bob removes her lock with `force-unlock`, takes the lock, and reads the state.
+//! 3. Bob may also upload a new state.
+//! 4. Ann's upload writes the state.
+//!
+//! So that step 4 cannot undo step 3 (Y8), an upload replaces only the version that was there before it checked the
+//! lock. And because Bob has not read Ann's state (Y7), an upload checks the lock again after its write, and fails if
+//! it is gone.
+//!
+//! In this file, `state` is Terraform's state. The server's [`HttpState`] is called `http`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,36 +52,43 @@ use crate::telemetry::request_timing::RequestTiming;
 
 /// The lock of the state `a` is the object `a.tflock`.
 const LOCK_SUFFIX: &str = ".tflock";
-/// How long a change waits for the limits of its bucket. Terraform repeats a request only twice.
-const LIMIT_PATIENCE: Duration = Duration::from_secs(5);
+/// How long a change waits for the rate limits of its bucket. It waits rather than fail at once, because Terraform
+/// retries a request only twice.
+const RATE_LIMIT_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The parameters of an upload: the ID of the client's lock.
 const UPLOAD_PARAMS: SupportedParams = SupportedParams { values: &["ID"], flags: &[] };
-/// The members of [`LockInfo`] that a client shows when another one has the lock.
-const SHOWN: [&str; 7] = ["ID", "Operation", "Info", "Who", "Version", "Created", "Path"];
+/// The members of [`LockInfo`] that Terraform shows to its user when another client has the lock.
+const SHOWN_MEMBERS: [&str; 7] = ["ID", "Operation", "Info", "Who", "Version", "Created", "Path"];
 
-/// `GET | HEAD /v1/terraform/{bucket}/{name}`
+/// `GET | HEAD /v1/terraform/{bucket}/{name}`. After a check of the path and the bucket, this is an ordinary read.
 pub(crate) async fn get(call: Call<'_>) -> HandlerResult {
     requested_key(call.state, call.rest)?;
     get::get(call).await
 }
 
-/// The key of a state or of its lock, in a bucket that is fit for it.
+/// Parses the key of a state or of its lock, and checks that its bucket is linearizable.
 fn requested_key(http: &HttpState, rest: &str) -> Result<Key, Problem> {
     let PathTarget::Object(key) = path::parse(rest)? else {
         return Err(Problem::new(Kind::NoSuchRoute, "states are at /v1/terraform/{bucket}/{name}"));
     };
-    check_mode(key.bucket(), &http.service().bucket(key.bucket())).map(|()| key)
+
+    check_mode(key.bucket(), &http.service().bucket(key.bucket()))?;
+    Ok(key)
 }
 
 /// `POST | DELETE | LOCK | UNLOCK /v1/terraform/{bucket}/{name}`
-pub(crate) async fn change(Call { state: http, parts, incoming, rest, timing, .. }: Call<'_>) -> HandlerResult {
+pub(crate) async fn change(call: Call<'_>) -> HandlerResult {
+    let Call { state: http, parts, incoming, rest, timing, .. } = call;
     let key = requested_key(http, rest)?;
-    let (operation, client) = (Operation::of(&parts.method, &key), Client::of(&parts.extensions));
+    let operation = Operation::of(&parts.method, &key);
+    let client = Client::of(&parts.extensions);
     let query = Query::parse(parts.uri.query(), operation.params())?;
-    let mut held = http.admit(Class::Upload, &client)?;
+
+    let mut upload_permit = http.admit(Class::Upload, &client)?;
     let bytes_max = http.value_bytes_max(&http.service().bucket(key.bucket()), &client);
     let limits = BodyLimits { bytes_max, stall: http.limits().body_stall() };
-    let body = body::collect(incoming, limits, &mut held).await?;
+    let body = body::collect(incoming, limits, &mut upload_permit).await?;
+
     let mut request = StateRequest::new(http, &key, parts, timing).await?;
     match operation {
         Operation::Upload if body.is_empty() => {
@@ -82,6 +99,7 @@ pub(crate) async fn change(Call { state: http, parts, incoming, rest, timing, ..
         Operation::Lock => request.lock(body).await?,
         Operation::Unlock => request.unlock(&body).await?,
     }
+
     Ok(Response::new(Full::default()))
 }
 
@@ -95,12 +113,15 @@ enum Operation {
 }
 
 impl Operation {
-    /// The key of the lock also takes POST and DELETE, for clients behind a proxy that refuses LOCK and UNLOCK.
+    /// Behind a proxy that refuses LOCK and UNLOCK, a client can send POST and DELETE to the lock's key instead.
     fn of(method: &Method, key: &Key) -> Self {
-        match (method.as_str(), key.key().ends_with(LOCK_SUFFIX)) {
-            ("LOCK", _) | ("POST", true) => Self::Lock,
-            ("POST", false) => Self::Upload,
-            ("DELETE", false) => Self::Delete,
+        let is_lock_key = key.key().ends_with(LOCK_SUFFIX);
+        match method.as_str() {
+            "LOCK" => Self::Lock,
+            "POST" if is_lock_key => Self::Lock,
+            "POST" => Self::Upload,
+            "DELETE" if !is_lock_key => Self::Delete,
+            // UNLOCK, or a DELETE of the lock's key. The router passes no other method to this handler.
             _ => Self::Unlock,
         }
     }
@@ -115,6 +136,7 @@ fn check_mode(name: &str, bucket: &Bucket) -> Result<(), Problem> {
     if bucket.is_linearizable() {
         return Ok(());
     }
+
     let detail = format!(
         "{name} is an eventual bucket, where two clients could get the same lock; \
          make it linearizable: PUT /v1/buckets/{name} with {{\"mode\":\"linearizable\"}}"
@@ -125,13 +147,22 @@ fn check_mode(name: &str, bucket: &Bucket) -> Result<(), Problem> {
 /// A request that changes a state or its lock.
 struct StateRequest<'a> {
     http: &'a HttpState,
+    /// The request for the object that holds the state.
     state: ObjectRequest,
+    /// The request for the object that holds the lock.
     lock: ObjectRequest,
     timing: &'a mut RequestTiming,
 }
 
+/// The client that has the lock.
+struct Holder {
+    info: LockInfo,
+    /// The condition that this client still has the lock.
+    unchanged: Condition,
+}
+
 impl<'a> StateRequest<'a> {
-    /// `key` is that of the state or of its lock.
+    /// `key` can be the key of the state or of its lock.
     async fn new(
         http: &'a HttpState,
         key: &Key,
@@ -142,19 +173,28 @@ impl<'a> StateRequest<'a> {
         let headers = RondoHeaders::read(&parts.headers)?.of_many_keys()?;
         let bucket = http.service().bucket(key.bucket());
         let options = headers.request_options(&Query::default(), &bucket, http.limits())?;
+
         // A state must not expire, whatever the bucket's `ttl` is.
         let options = RequestOptions { ttl: None, ..options };
+
         let name = key.key().strip_suffix(LOCK_SUFFIX).unwrap_or(key.key());
-        let key = |name: &str| Key::new(key.bucket(), name).map_err(path::refused);
-        let (state, lock, client) = (key(name)?, key(&format!("{name}{LOCK_SUFFIX}"))?, Client::of(&parts.extensions));
-        // The limits of the access token have counted this request already.
-        let admitted = ObjectRequest::of_many(http, &Client::ANYONE, state, options);
-        let admitted = tokio::time::timeout(LIMIT_PATIENCE, admitted).await;
-        let admitted =
-            admitted.map_err(|_| admission::over_limit(Reason::BucketRate, "the bucket", LIMIT_PATIENCE))??;
+        let state_key = Key::new(key.bucket(), name).map_err(path::refused)?;
+        let lock_key = Key::new(key.bucket(), &format!("{name}{LOCK_SUFFIX}")).map_err(path::refused)?;
+        let client = Client::of(&parts.extensions);
+
+        // Wait for the bucket's rate limits only. The access token's limits have counted this request already, so it
+        // waits as an anonymous client.
+        let admitting = ObjectRequest::of_many(http, &Client::ANYONE, state_key, options);
+        let Ok(admitted) = tokio::time::timeout(RATE_LIMIT_WAIT_MAX, admitting).await else {
+            return Err(admission::over_limit(Reason::BucketRate, "the bucket", RATE_LIMIT_WAIT_MAX));
+        };
+        let admitted = admitted?;
+
+        // The access token may have been revoked during the upload or the wait.
         client.confirm(http)?;
+
         let state = ObjectRequest { client: client.clone(), ..admitted };
-        let lock = ObjectRequest::admitted(http, &client, lock, options)?;
+        let lock = ObjectRequest::admitted(http, &client, lock_key, options)?;
         Ok(Self { http, state, lock, timing })
     }
 
@@ -164,58 +204,76 @@ impl<'a> StateRequest<'a> {
         if client.id().is_none() {
             return Err(Problem::new(Kind::BadRequest, "the lock has no ID").naming("ID", ""));
         }
+
         while self.has_time() {
-            if write(self.http, &self.lock, Some(info.clone()), Condition::Absent, self.timing).await? {
+            let was_created =
+                write_if(self.http, &self.lock, Some(info.clone()), Condition::Absent, self.timing).await?;
+            if was_created {
                 return Ok(());
             }
+
             match self.holder().await? {
-                // The client did not get the response to its first attempt.
-                Some((holder, _)) if holder.id() == client.id() => return Ok(()),
-                Some((holder, _)) => return Err(holder.refusal()),
-                // The other client has just released the lock.
+                // This is a retry: the client did not get the response to its first attempt.
+                Some(holder) if holder.info.id() == client.id() => return Ok(()),
+                Some(holder) => return Err(holder.info.refusal()),
+                // The other client has just released the lock, so try again.
                 None => {}
             }
         }
-        Err(overtaken())
+
+        Err(kept_changing())
     }
 
     /// Removes the lock that `info` names. `terraform force-unlock` sends an empty body, and removes any lock.
     async fn unlock(&mut self, info: &Bytes) -> Result<(), Problem> {
         let client = if info.is_empty() { LockInfo::default() } else { LockInfo::parse(info)? };
-        let Some((holder, unchanged)) = self.holder().await? else { return Ok(()) };
-        if client.id().is_some() && client.id() != holder.id() {
-            return Err(holder.refusal());
+
+        let Some(holder) = self.holder().await? else { return Ok(()) };
+        if client.id().is_some() && client.id() != holder.info.id() {
+            return Err(holder.info.refusal());
         }
-        // If the condition does not hold, another request has removed this lock.
-        write(self.http, &self.lock, None, unchanged, self.timing).await.map(drop)
+
+        // If the condition does not hold, another request has already removed this lock, which is a success too.
+        write_if(self.http, &self.lock, None, holder.unchanged, self.timing).await?;
+        Ok(())
     }
 
-    /// Stores a new state, or deletes it. `id` is that of the client's lock.
-    async fn replace(&mut self, value: Option<Bytes>, id: Option<&str>) -> Result<(), Problem> {
+    /// Stores a new state, or deletes the state if `value` is `None`. `lock_id` is the ID of the client's lock.
+    async fn replace(&mut self, value: Option<Bytes>, lock_id: Option<&str>) -> Result<(), Problem> {
         while self.has_time() {
+            // Read before checking the lock, so that the write cannot replace a later holder's state (Y8).
             let (_, unchanged) = read(self.http, &self.state, self.timing).await?;
-            self.check_lock(id).await?;
-            if write(self.http, &self.state, value.clone(), unchanged, self.timing).await? {
-                return self.check_lock(id).await.map_err(|problem| problem.outcome(Outcome::Unknown));
+            self.check_lock(lock_id).await?;
+
+            let was_written = write_if(self.http, &self.state, value.clone(), unchanged, self.timing).await?;
+            if was_written {
+                // If the lock is gone by now, its next holder may have read the state before this write (Y7).
+                return self.check_lock(lock_id).await.map_err(|problem| problem.outcome(Outcome::Unknown));
             }
         }
-        Err(overtaken())
+
+        Err(kept_changing())
     }
 
-    /// Refuses a client that does not have the lock. One that does not use locks is refused while another has it.
-    async fn check_lock(&mut self, id: Option<&str>) -> Result<(), Problem> {
-        match self.holder().await? {
-            Some((holder, _)) if id.is_none() || holder.id() != id => Err(holder.refusal()),
-            None if id.is_some() => Err(Problem::new(Kind::Locked, "this client's lock was removed")),
-            _ => Ok(()),
+    /// Refuses a client that may not change the state. A client that does not use locks sends no `lock_id`.
+    async fn check_lock(&mut self, lock_id: Option<&str>) -> Result<(), Problem> {
+        match (self.holder().await?, lock_id) {
+            (None, None) => Ok(()),
+            (None, Some(_)) => Err(Problem::new(Kind::Locked, "this client's lock was removed")),
+            (Some(holder), Some(id)) if holder.info.id() == Some(id) => Ok(()),
+            (Some(holder), _) => Err(holder.info.refusal()),
         }
     }
 
-    /// The client that has the lock, and the condition that it still has it.
-    async fn holder(&mut self) -> Result<Option<(LockInfo, Condition)>, Problem> {
-        let (info, unchanged) = read(self.http, &self.lock, self.timing).await?;
-        // A client can also write the lock as a plain object. If that is no lock info, only `force-unlock` removes it.
-        Ok(info.map(|info| (LockInfo::parse(&info).unwrap_or_default(), unchanged)))
+    /// Reads the lock. Returns `None` if no client has it.
+    async fn holder(&mut self) -> Result<Option<Holder>, Problem> {
+        let (value, unchanged) = read(self.http, &self.lock, self.timing).await?;
+        let Some(value) = value else { return Ok(None) };
+
+        // A client can also write the lock as a plain object. If its value is not valid, the lock has no ID, so only
+        // `force-unlock` removes it.
+        let info = LockInfo::parse(&value).unwrap_or_default();
+        Ok(Some(Holder { info, unchanged }))
     }
 
     fn has_time(&self) -> bool {
@@ -223,14 +281,13 @@ impl<'a> StateRequest<'a> {
     }
 }
 
-/// For a request that other requests have overtaken again and again until its deadline.
-fn overtaken() -> Problem {
+/// The error for a request whose every attempt was overtaken by another request, until its deadline.
+fn kept_changing() -> Problem {
     let detail = "the state or its lock kept changing until the request timed out; nothing was written";
     Problem::new(Kind::TimedOut, detail).outcome(Outcome::NotApplied)
 }
 
-/// Reads an object. Also returns the condition that it has not changed since. If it has several versions, every node
-/// returns the value of the same one.
+/// Reads an object. Returns its value, and the condition that it has not changed since this read.
 async fn read(
     http: &HttpState,
     asked: &ObjectRequest,
@@ -238,28 +295,42 @@ async fn read(
 ) -> Result<(Option<Bytes>, Condition), Problem> {
     let read = get::fetch(http, asked, timing).await;
     let object = read.map_err(|failure| failed(http, failure, asked, RequestKind::Write))?.object;
-    let (now_us, conflict) = (http.service().wall_us(), asked.bucket.conflict);
+
+    // If the object has several versions, every node takes the same one.
+    let now_us = http.service().wall_us();
+    let conflict = asked.bucket.conflict;
     let value = object.shown(now_us, conflict).next().and_then(|version| version.value.clone());
-    let unchanged = object.etag(now_us, conflict).map_or(Condition::Absent, |etag| Condition::AnyOf(Box::new([etag])));
+
+    let unchanged = match object.etag(now_us, conflict) {
+        Some(etag) => Condition::AnyOf(Box::new([etag])),
+        None => Condition::Absent,
+    };
     Ok((value, unchanged))
 }
 
-/// Writes JSON, or deletes an object. Returns false if the condition does not hold. Nothing is written then.
-async fn write(
+/// Stores JSON, or deletes the object if `value` is `None`. If the condition does not hold, writes nothing and returns
+/// false.
+async fn write_if(
     http: &HttpState,
     asked: &ObjectRequest,
     value: Option<Bytes>,
     condition: Condition,
     timing: &mut RequestTiming,
 ) -> Result<bool, Problem> {
-    let operation = value.map_or(operation::Operation::Delete, |json| operation::Operation::Put(json, of_type(JSON)));
-    match carry_out(http, Write::new(http, asked, operation, Some(condition))?, timing).await {
+    let operation = match value {
+        Some(json) => operation::Operation::Put(json, of_type(JSON)),
+        None => operation::Operation::Delete,
+    };
+    let write = Write::new(http, asked, operation, Some(condition))?;
+
+    match carry_out(http, write, timing).await {
+        Ok(_) => Ok(true),
         Err(problem) if problem.kind() == Kind::ConditionFailed => Ok(false),
-        written => written.map(|_| true),
+        Err(problem) => Err(problem),
     }
 }
 
-/// What a client says about itself when it takes a lock. It has only the texts that are short enough to show.
+/// What a client says about itself when it takes a lock. Only the strings that are short enough to show are kept.
 #[derive(Debug, Default)]
 struct LockInfo(BTreeMap<String, String>);
 
@@ -267,23 +338,36 @@ impl LockInfo {
     fn parse(body: &Bytes) -> Result<Self, Problem> {
         let refused = |error| Problem::new(Kind::BadRequest, format!("the lock is invalid: {error}"));
         let fields = Json::new(&json_body::decoded(body)?).fields().map_err(refused)?;
-        let text = |(name, json): (String, Json)| match json.text(TEXT_BYTES_MAX) {
-            // Without its ID, an UNLOCK would remove any lock.
-            Err(error) if name == "ID" && json.raw().starts_with(b"\"") => Some(Err(refused(error))),
-            text => Some(Ok((name, text.ok()?))),
-        };
-        fields.into_iter().filter_map(text).collect::<Result<_, _>>().map(Self)
+
+        let mut texts = BTreeMap::new();
+        for (name, json) in fields {
+            match json.text(TEXT_BYTES_MAX) {
+                Ok(text) => {
+                    texts.insert(name, text);
+                }
+                // An ID that is a string must not be skipped, because an UNLOCK without an ID removes any lock.
+                Err(error) if name == "ID" && json.raw().starts_with(b"\"") => return Err(refused(error)),
+                Err(_) => {}
+            }
+        }
+        Ok(Self(texts))
     }
 
     fn id(&self) -> Option<&str> {
         self.0.get("ID").map(String::as_str).filter(|id| !id.is_empty())
     }
 
-    /// The response to another client. Its members are those that Terraform expects, so it can show this client.
+    /// The error for a client that finds the lock taken. It has the members with which Terraform shows the holder.
     fn refusal(&self) -> Problem {
         let detail = "another client holds the lock; if that client has exited, remove the lock with force-unlock";
-        let known = SHOWN.iter().filter_map(|name| Some((name, self.0.get(*name)?)));
-        known.fold(Problem::new(Kind::Locked, detail), |problem, (name, value)| problem.member(name, &value))
+        let mut problem = Problem::new(Kind::Locked, detail);
+
+        for name in SHOWN_MEMBERS {
+            if let Some(value) = self.0.get(name) {
+                problem = problem.member(name, &value);
+            }
+        }
+        problem
     }
 }
 

@@ -1,8 +1,13 @@
-//! Notices an increment that removes the TTL of a linearizable key, although its client has said nothing about the TTL.
+//! Detects an increment that would remove the TTL of a linearizable key by accident.
 //!
-//! Only the key's leader knows whether it has a TTL. So such an increment is sent with a guard, and the leader refuses it if there
-//! is one. In a strict bucket, the client gets that refusal. Otherwise the increment is sent again without the guard, and gets a
-//! warning. An increment that removes nothing costs no further message.
+//! A plain increment replaces the whole value, including its TTL. If the client has said nothing about the TTL, that is
+//! probably a mistake. But only the key's leader knows whether the key has a TTL, so the check takes these steps:
+//!
+//! 1. This node sends the increment with a *guard*: a flag that makes the leader refuse it if the key has a TTL.
+//! 2. If the leader refuses and the bucket has the property `strict`, the client gets that refusal.
+//! 3. In any other bucket, this node sends the increment again without the guard, and the client gets a warning.
+//!
+//! So an increment that removes no TTL costs no further message.
 
 use rondo_coordinator::{Bucket, Failure, WriteAnswer};
 use rondo_ring::ClusterVersion;
@@ -18,17 +23,19 @@ use crate::telemetry::request_timing::RequestTiming;
 
 /// Whether this write of a register needs the guard.
 pub(crate) fn is_needed(state: &HttpState, asked: &ObjectRequest, kind: WriteKind, change: &Change) -> bool {
-    // With `field` or `keep_ttl`, an increment is an edit, which keeps the TTL.
+    // With `field` or `keep_ttl`, an increment is an edit of the stored value, and an edit keeps the TTL.
     let is_plain_increment = matches!(kind, WriteKind::Add(..)) && change.edit.is_none();
-    // The bucket's TTL replaces that of the key, and `ttl=none` is a choice.
-    let removes_ttl = change.ttl.is_none() && !asked.document.sets_ttl;
+
+    // If the bucket has a default TTL, the key gets that instead of none. A client that sends `ttl=none` means it.
+    let removes_ttl_silently = change.ttl.is_none() && !asked.document.sets_ttl;
 
     is_plain_increment
-        && removes_ttl
+        && removes_ttl_silently
         && state.view().is_ok_and(|view| view.cluster_version() >= ClusterVersion::TTL_GUARDS)
 }
 
-/// If the guard has caused this failure and the bucket is not strict, returns the warning with which to try again.
+/// Returns the warning for the client if the write should be sent again without the guard. That is the case if the
+/// guard has caused this failure and the bucket is not strict.
 pub(crate) fn excuse(failure: &Failure, bucket: &Bucket) -> Option<Warning> {
     match failure {
         Failure::Document(DocumentError::RemovesTtl) => Mistake::RemovedTtl.check(bucket).ok(),
@@ -59,5 +66,6 @@ pub(super) async fn write(
     }
 
     // Both attempts have the same write id, so a late copy of the first one cannot count again.
-    (registers::write(state, asked, change, kind, timing).await, warning)
+    let result = registers::write(state, asked, change, kind, timing).await;
+    (result, warning)
 }

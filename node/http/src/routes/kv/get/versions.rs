@@ -1,0 +1,217 @@
+//! Chooses what a read returns from the versions that the coordinator has found. There is no I/O here.
+//!
+//! | live versions | result |
+//! |---|---|
+//! | none | a 404 |
+//! | one | its value, unless the client asks for a list |
+//! | several | a 409 that lists them, unless the client accepts a list or names one of them |
+//!
+//! Every result has a context token for the client's next write. Beside the causal context, a token holds the fields
+//! that the client has seen if the value is a document, and otherwise *citations*: the receipts of recent writes (V14).
+
+use http::HeaderValue;
+use rondo_coordinator::ReadAnswer;
+use rondo_storage::store::Condition;
+use rondo_storage::versions::{CausalContext, Dot, ETag, Object, Sibling};
+use rondo_text::counted;
+use smallvec::SmallVec;
+
+use crate::problem::{Kind, Problem};
+use crate::request::content_negotiation::{ListFormat, ResponseFormat};
+use crate::request::read_conditions::ReadConditions;
+use crate::routes::kv::multipart::{self, Multipart};
+use crate::routes::kv::objects::{self, CONTEXT, DELETED, ObjectRequest, SIBLINGS};
+use crate::routes::kv::reply::{Acks, Payload, Reply};
+use crate::routes::kv::{documents, siblings};
+use crate::state::HttpState;
+
+/// The most versions that the error for an unknown version names.
+const NAMED_VERSIONS_MAX: usize = 10;
+
+/// Returns the only version of a key. If there is none or more than one, returns the error that a GET would get.
+pub(crate) fn only_version<'a>(
+    asked: &ObjectRequest,
+    read: &'a ReadAnswer,
+    now_us: u64,
+) -> Result<&'a Sibling, Problem> {
+    let live: SmallVec<&Sibling, 4> = read.object.shown(now_us, asked.bucket.conflict).collect();
+    let etag = ETag::of(live.iter().map(|sibling| sibling.name()));
+
+    match (live.as_slice(), etag) {
+        ([only], _) => Ok(only),
+        (several, Some(etag)) => Err(conflict(&etag, token_for_all(asked, read, now_us), several, read)),
+        (_, None) => Err(not_found(asked, read, now_us)),
+    }
+}
+
+/// Builds the reply in the format that the client has asked for, and applies the client's conditions.
+pub(super) fn present(
+    asked: &ObjectRequest,
+    read: &ReadAnswer,
+    now_us: u64,
+    format: &ResponseFormat,
+    conditions: &ReadConditions,
+) -> Result<Reply, Problem> {
+    let live: SmallVec<&Sibling, 4> = read.object.shown(now_us, asked.bucket.conflict).collect();
+    let Some(etag) = ETag::of(live.iter().map(|sibling| sibling.name())) else {
+        return Err(not_found(asked, read, now_us));
+    };
+
+    let (etag, payload, token) = match (format, live.as_slice()) {
+        // The client has named one version.
+        (ResponseFormat::Version(wanted), all) => {
+            let Some(version) = find_version(wanted, all) else {
+                let nothing_seen = objects::header_text(token_for(asked, read, &CausalContext::default(), now_us));
+                return Err(no_such_version(wanted, all, read).header(CONTEXT, nothing_seen));
+            };
+
+            let context = if all.len() == 1 { asked.seen(&read.object).into_owned() } else { covering(version.dot) };
+            let payload = value_payload(version, wanted, conditions);
+            (wanted.clone(), payload, token_for(asked, read, &context, now_us))
+        }
+        // The usual case: the client wants the value, and there is only one.
+        (ResponseFormat::Value(_), [only]) => {
+            let payload = value_payload(only, &etag, conditions);
+            (etag, payload, token_for_all(asked, read, now_us))
+        }
+        // There are siblings, and the client does not accept a list.
+        (ResponseFormat::Value(None), several) => {
+            return Err(conflict(&etag, token_for_all(asked, read, now_us), several, read));
+        }
+        // The client always wants a list, or accepts one if there are siblings.
+        (ResponseFormat::List(list_format) | ResponseFormat::Value(Some(list_format)), all) => {
+            let token = token_for_all(asked, read, now_us);
+            let payload = if conditions.knows(etag.as_str()) {
+                Payload::Unchanged(None)
+            } else {
+                list_payload(*list_format, &etag, &token, all)
+            };
+            (etag, payload, token)
+        }
+    };
+
+    // `If-Match` comes last, because a read that fails anyway ignores its conditions (RFC 9110, section 13.2.1).
+    if let Some(condition) = &conditions.if_match {
+        let holds = match (condition, format) {
+            // If the client has named one version, the condition is about that version's ETag, not the whole key's.
+            (Condition::AnyOf(etags), ResponseFormat::Version(_)) => etags.contains(&etag),
+            _ => condition.holds(&read.object, now_us, asked.bucket.conflict),
+        };
+        if !holds {
+            let seen = asked.seen(&read.object);
+            return Err(objects::condition_failed(Some(&etag), &seen, &read.citations(now_us), asked));
+        }
+    }
+
+    Ok(Reply {
+        payload,
+        etag: Some(etag),
+        context: Some(token),
+        acks: Some(Acks { count: read.acks, n: read.n, hinted: 0, sloppy: read.sloppy }),
+        siblings: if live.len() > 1 { Some(live.len()) } else { None },
+        ..Reply::default()
+    })
+}
+
+/// A version's value, or a 304 if the client has it already.
+#[inline]
+fn value_payload(version: &Sibling, etag: &ETag, conditions: &ReadConditions) -> Payload {
+    if conditions.knows(etag.as_str()) {
+        Payload::Unchanged(Some(version.clone()))
+    } else {
+        Payload::Value(version.clone())
+    }
+}
+
+fn list_payload(format: ListFormat, etag: &ETag, token: &str, live: &[&Sibling]) -> Payload {
+    match format {
+        ListFormat::Json => Payload::List(HeaderValue::from_static(siblings::LIST_TYPE), siblings::list(token, live)),
+        ListFormat::Multipart => {
+            let Multipart { content_type, body } = multipart::list(etag, live);
+            Payload::List(objects::header_text(content_type), body)
+        }
+    }
+}
+
+fn find_version<'a>(wanted: &ETag, live: &[&'a Sibling]) -> Option<&'a Sibling> {
+    live.iter().copied().find(|sibling| ETag::of([sibling.name()]).as_ref() == Some(wanted))
+}
+
+/// The context token that a GET of all versions returns. For a document, this has to go through all its fields.
+pub(crate) fn context_of(state: &HttpState, asked: &ObjectRequest, read: &ReadAnswer, now_us: u64) -> String {
+    let seen = asked.seen(&read.object);
+    if !read.object.is_document() {
+        return token_for(asked, read, &seen, now_us);
+    }
+
+    let seen_fields = read.object.seen_fields_at(documents::seen_fields_version(state), &seen);
+    asked.tokens.seal_with_seen_fields(&asked.key, &seen, &seen_fields)
+}
+
+/// The token for a client that has seen all versions of this read.
+#[inline]
+fn token_for_all(asked: &ObjectRequest, read: &ReadAnswer, now_us: u64) -> String {
+    token_for(asked, read, &asked.seen(&read.object), now_us)
+}
+
+/// The token for a context from this read. It holds the seen fields of an expired document, and otherwise citations.
+fn token_for(asked: &ObjectRequest, read: &ReadAnswer, context: &CausalContext, now_us: u64) -> String {
+    let attachment = read.object.seen_fields_of_expiry(now_us).unwrap_or_else(|| read.citations(now_us).0.into());
+    asked.tokens.seal_with_seen_fields(&asked.key, context, &attachment)
+}
+
+/// The context for one of several versions. A write with it replaces this version and none of the others.
+fn covering(version: Dot) -> CausalContext {
+    let mut context = CausalContext::default();
+    context.insert(version);
+    context
+}
+
+/// A 404 for a key without a value.
+///
+/// It has a context, which is empty if nothing is stored. Unlike a write without a context, a write with this one does
+/// not replace what another client has written since the read.
+fn not_found(asked: &ObjectRequest, read: &ReadAnswer, now_us: u64) -> Problem {
+    let has_nothing_stored = *read.object == Object::default() || read.object.is_unwritten_register();
+    let problem = if has_nothing_stored {
+        Problem::new(Kind::NoSuchKey, "the key was never written, or its tombstone has been reaped")
+    } else {
+        let problem = Problem::new(Kind::Deleted, "the value was deleted or has expired");
+        problem.header(DELETED, HeaderValue::from_static("true"))
+    };
+
+    let token = token_for_all(asked, read, now_us);
+    add_acks(problem, read).header(CONTEXT, objects::header_text(token))
+}
+
+/// The error for a client that has named a version which the key does not have. It lists the versions that exist.
+fn no_such_version(wanted: &ETag, live: &[&Sibling], read: &ReadAnswer) -> Problem {
+    let names: Vec<String> = live.iter().take(NAMED_VERSIONS_MAX).map(|sibling| siblings::etag(sibling)).collect();
+    let more = if live.len() > NAMED_VERSIONS_MAX { ", …" } else { "" };
+    let allowed = format!("{}{more}", names.join(", "));
+
+    let detail = format!("{wanted} is not among the {} of this key", counted(live.len(), "version", "versions"));
+    let problem = Problem::new(Kind::NoSuchVersion, detail).naming("sibling", wanted.as_str()).allowing(allowed);
+    add_acks(problem, read)
+}
+
+/// A 409 with all siblings. It is an error so that a script which does not expect siblings stops, instead of using one
+/// of them at random.
+fn conflict(etag: &ETag, token: String, live: &[&Sibling], read: &ReadAnswer) -> Problem {
+    let members = siblings::list_members(&token, live);
+    let detail =
+        format!("{} versions were written concurrently; to resolve them, PUT one value with this context", live.len());
+    let problem = Problem::new(Kind::Siblings, detail).raw_members(members);
+
+    let (etag_name, etag_value) = objects::quoted(etag.as_str());
+    add_acks(problem, read)
+        .header(etag_name, etag_value)
+        .header(SIBLINGS, HeaderValue::from(live.len()))
+        .header(CONTEXT, objects::header_text(token))
+}
+
+/// Adds `Rondo-Acks` and `Rondo-Quorum` to an error about what a read has found.
+pub(super) fn add_acks(problem: Problem, read: &ReadAnswer) -> Problem {
+    let acks = objects::acks(read.acks, read.n);
+    problem.header(objects::ACKS, acks).header(objects::QUORUM, objects::kind(read.sloppy))
+}

@@ -1,0 +1,210 @@
+//! Renewals: writes that give a value a new TTL without changing it.
+//!
+//! A renewal takes two steps. It reads the value, and then writes it back with the new TTL, on the condition that the
+//! key still has only that version. If another write came in between, it starts again, until the request times out. The
+//! version keeps its ETag, and the contexts that cover it stay valid.
+//!
+//! During an upgrade from a release without such renewals, the value is written as a new version instead, which can
+//! conflict with a concurrent write. A document is not renewed here: its renewal is a patch that changes no field.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use rondo_coordinator::{Failure, Outcome, ReadAnswer, WriteAnswer};
+use rondo_ring::ClusterVersion;
+use rondo_storage::store::{Attempt, Change, Condition};
+use rondo_storage::versions::{CausalContext, ETag, Metadata, Receipt, Sibling};
+
+use super::{Written, keyed_attempt, send};
+use crate::admission::Class;
+use crate::problem::{Kind, Problem};
+use crate::request::params::RequestKind;
+use crate::routes::kv::get;
+use crate::routes::kv::objects::{self, ObjectRequest, failed};
+use crate::routes::kv::operation::Write;
+use crate::state::HttpState;
+use crate::telemetry::request_timing::RequestTiming;
+
+/// The pause before a read is repeated because the write that it must see cannot be read yet.
+const READ_RETRY_PAUSE: Duration = Duration::from_millis(5);
+
+/// Gives the key's value the TTL of this write.
+pub(super) async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) -> Result<Written, Problem> {
+    let has_receipts = state.view()?.cluster_version() >= ClusterVersion::EXACT_WRITES;
+    let idempotency_key = if has_receipts { write.asked.idempotency_key } else { None };
+    let mut asked = ObjectRequest { idempotency_key, ..write.asked.clone() };
+    let client_condition = write.change.condition.as_ref();
+
+    // A read of fewer replicas than a majority could miss the value. The write needs a majority in any case.
+    asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n, asked.options.w);
+
+    // The value that is written back counts as an upload.
+    let mut upload_permit = state.admit(Class::Upload, &asked.client)?;
+    let mut has_met_other_write = false;
+
+    while state.service().now() < asked.deadline {
+        let read = match get::fetch(state, &asked, timing).await {
+            Ok(read) => read,
+            // The other write is still in its coordinator's queue.
+            Err(Failure::ContextNotReached) if has_met_other_write => {
+                tokio::time::sleep(READ_RETRY_PAUSE).await;
+                continue;
+            }
+            Err(failure) => return Err(failed(state, failure, &asked, RequestKind::Write)),
+        };
+
+        let earlier_receipt = idempotency_key.and_then(|key| read.object.receipts().of(key.of_renewal().id.get()));
+        let version = match version_to_renew(&asked, &read, client_condition, state.service().wall_us()) {
+            Ok(version) => version,
+            // A retry still succeeds if an earlier attempt did.
+            Err(refusal) => return replay_earlier_attempt(state, &asked, &read)?.ok_or(refusal),
+        };
+
+        let unchanged = unchanged_condition(state, version)?;
+        upload_permit.grow_to(version.value.as_ref().map_or(0, Bytes::len))?;
+        let change = write_back(&write.change, version, unchanged);
+
+        let keeps_version_name = change.renews();
+        let was_replaced_since_first_attempt = earlier_receipt.is_some_and(|receipt| !receipt.follows(version));
+
+        match send(state, Write { asked: &asked, change, ..write }, timing).await? {
+            // The first attempt renewed a version that a later write has replaced, so the TTL that it set is gone.
+            Ok(Written { answer, .. }) if was_replaced_since_first_attempt => {
+                return Ok(Written::of(WriteAnswer { expires_us: 0, ..answer }));
+            }
+            Ok(mut written) => {
+                // The client knows the version by the dot that is its name. A replica that recognises this renewal as a
+                // retry no longer has that name if the version has been replaced meanwhile.
+                if keeps_version_name {
+                    written.answer.dot = version.name();
+                }
+                return Ok(written);
+            }
+            Err(Failure::ConditionFailed { etag, context, .. }) => {
+                // If the condition failed only because the clocks disagree on an expiry, the evaluator's clock counts.
+                // Otherwise the renewal would be attempted again and again until the clocks agree.
+                if let Some(evaluator_us) = time_of_evaluator(&asked, &read, etag.as_ref(), &context) {
+                    version_to_renew(&asked, &read, client_condition, evaluator_us)?;
+                }
+
+                // The next read must see the write that came in between, which only the write's coordinator may have.
+                let mut must_see = read.object.context.clone();
+                must_see.join(&context);
+                asked.context = Some(must_see);
+                has_met_other_write = true;
+            }
+            Err(failure) => return Err(failed(state, failure, &asked, RequestKind::Write)),
+        }
+    }
+
+    let detail = "other writes kept replacing the value until the request timed out; its TTL has not changed";
+    Err(Problem::new(Kind::TimedOut, detail).outcome(Outcome::NotApplied))
+}
+
+/// Returns the version that gets the new TTL. Fails if, at this time, the key has no value, has siblings, or does not
+/// meet the client's condition.
+fn version_to_renew<'a>(
+    asked: &ObjectRequest,
+    read: &'a ReadAnswer,
+    condition: Option<&Condition>,
+    now_us: u64,
+) -> Result<&'a Sibling, Problem> {
+    let version = get::only_version(asked, read, now_us)?;
+
+    let conflict = asked.bucket.conflict;
+    let etag = read.object.etag(now_us, conflict);
+    if condition.is_some_and(|condition| !condition.holds(&read.object, now_us, conflict)) {
+        let context = asked.seen(&read.object).into_owned();
+        return Err(objects::condition_failed(etag.as_ref(), &context, &read.citations(now_us), asked));
+    }
+
+    Ok(version)
+}
+
+/// The condition that the key still has only this version. `Renewing` also makes the replicas keep the version's name,
+/// but needs a cluster in which all of them know it.
+fn unchanged_condition(state: &HttpState, version: &Sibling) -> Result<Condition, Problem> {
+    match ETag::of([version.name()]) {
+        Some(etag) if state.view()?.cluster_version() >= ClusterVersion::OVERWRITES => Ok(Condition::Renewing(etag)),
+        etag => Ok(Condition::AnyOf(etag.into_iter().collect())),
+    }
+}
+
+/// The change that stores this version's value again, with the TTL of the `requested` change.
+fn write_back(requested: &Change, version: &Sibling, unchanged: Condition) -> Box<Change> {
+    let Sibling { value, metadata, .. } = version.clone();
+    Box::new(Change {
+        value,
+        metadata: Metadata { modified_us: 0, expires_us: 0, ..metadata },
+        condition: Some(unchanged),
+        // The condition names the version to replace. With the client's context, that version could remain as a
+        // sibling.
+        context: None,
+        ..requested.clone()
+    })
+}
+
+/// Infers the time on the clock of the replica that evaluated the condition, if clock skew is why the condition failed.
+///
+/// The evaluator has reported its `etag` and its `context`. If it knows the same writes as the read but has found a
+/// different ETag, the two nodes disagree on whether a version has expired. The result is then a time, just before or
+/// at an expiry, at which the object has the evaluator's ETag.
+fn time_of_evaluator(
+    asked: &ObjectRequest,
+    read: &ReadAnswer,
+    etag: Option<&ETag>,
+    context: &CausalContext,
+) -> Option<u64> {
+    let mut candidates_us = read.object.expiries_us().flat_map(|expires_us| [expires_us - 1, expires_us]);
+    let time_us = candidates_us.find(|time_us| read.object.etag(*time_us, asked.bucket.conflict).as_ref() == etag)?;
+
+    let knows_same_writes = read.object.context == *context;
+    knows_same_writes.then_some(time_us)
+}
+
+/// For a renewal that would be refused now: if it is a retry, returns the result of an earlier attempt that succeeded.
+///
+/// The first attempt may itself be the reason for the refusal, because a short TTL has ended the value. So if the key
+/// may have forgotten that attempt's receipt (V12), the outcome is unknown, and this function returns an error.
+fn replay_earlier_attempt(
+    state: &HttpState,
+    asked: &ObjectRequest,
+    read: &ReadAnswer,
+) -> Result<Option<Written>, Problem> {
+    let Some(idempotency_key) = asked.idempotency_key else { return Ok(None) };
+    let Some(Attempt { is_repeated: true, since_us, .. }) = keyed_attempt(state, asked) else { return Ok(None) };
+
+    let id = idempotency_key.of_renewal().id.get();
+    let receipts = read.object.receipts();
+    let may_be_reaped = since_us.saturating_add(Receipt::window_us(id)) < state.service().wall_us();
+
+    if let Some(receipt) = receipts.of(id) {
+        return Ok(Some(result_from_receipt(read, &receipt)));
+    }
+    if may_be_reaped || receipts.may_lack_since(id, since_us) {
+        return Err(failed(state, Failure::OutcomeForgotten, asked, RequestKind::Write));
+    }
+    Ok(None)
+}
+
+/// Rebuilds the result of an earlier attempt from its receipt, and from the renewed version if the key still has it.
+fn result_from_receipt(read: &ReadAnswer, receipt: &Receipt) -> Written {
+    let version = read.object.siblings.iter().find(|version| receipt.follows(version));
+    let dot = version.map_or(receipt.dot, Sibling::name);
+
+    Written::of(WriteAnswer {
+        dot,
+        context: [dot].into_iter().collect(),
+        siblings: 1,
+        modified_us: version.map_or(receipt.at_us, |version| version.metadata.modified_us),
+        expires_us: version.map_or(0, |version| version.metadata.expires_us),
+        acks: read.acks,
+        n: read.n,
+        hinted: 0,
+        sloppy: read.sloppy,
+        has_counters: false,
+        citations: read.object.citations(),
+        sum: None,
+        is_replayed: true,
+    })
+}
