@@ -1,5 +1,11 @@
-//! `POST /v1/batch`: many operations in one request. Not a transaction: every line is handled like a request of its
-//! own.
+//! `POST /v1/batch`: many operations in one request.
+//!
+//! Each operation is a JSON object, called a *line*. The body is newline-delimited JSON or a JSON array, and the
+//! response has one result for each line, in the same order and format. A batch is not a transaction: every line is
+//! handled like a request of its own, and can fail alone.
+//!
+//! This file reads the request and begins the response. Transactions share its functions for reading a body. Continue
+//! with `run`, which schedules the lines, and `line`, which runs one.
 
 mod expired;
 mod line;
@@ -42,29 +48,34 @@ use expired::ExpiredPuts;
 const LINES_MAX: usize = 10_000;
 const BYTES_MAX: usize = 64 << 20;
 
-/// An admitted batch, with its part of the node's limits.
+/// A batch that has been admitted and read completely. The tasks of its lines share it.
 struct BatchRequest {
+    /// The JSON text of each line, not yet parsed.
     lines: Vec<Bytes>,
     framing: Framing,
+    /// Whether the 404 of a `get` line has an ETag.
     absent_etag: AbsentETag,
-    /// The `Idempotency-Key` of the batch, from which its lines get theirs.
+    /// The `Idempotency-Key` of the batch, from which each line derives its own.
     idempotency: Option<IdempotencyKey>,
     expired_puts: ExpiredPuts,
     request_id: String,
     /// The trace that every operation carries to the other nodes.
     trace: Option<Arc<Trace>>,
     client: Client,
-    /// The request has counted towards the rate limit of its token, which pays for one line. Otherwise requests could use up a
-    /// low limit, and no line would ever pass.
+    /// True until the first line is admitted. The request itself has counted towards the rate limit of its access
+    /// token, so that line does not count again. Otherwise requests could use up a low limit, and no line would pass.
     has_paid_line: AtomicBool,
+    /// The permit with which the router admitted the request.
     _admitted: Permit,
-    _held: Permit,
+    /// Counts the body among the node's uploads.
+    _upload: Permit,
 }
 
-/// Carries out nothing before the whole batch has arrived: a 413 means that nothing was done.
+/// Handles a batch. No line runs before the whole body has arrived, so a 413 means that nothing was done.
 pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
-    let (state, id) = (call.state, call.id);
+    let Call { state, id, .. } = call;
     let batch = Arc::new(BatchRequest::read(call).await?);
+
     let (pieces, mut response) = match batch.framing {
         Framing::Lines => stream::lines(),
         Framing::Array => stream::array(),
@@ -72,10 +83,12 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     if let Some(mistake) = find_mistake(state.clone(), batch.clone()).await {
         mistake.warning().add_to(response.headers_mut());
     }
+
     stream::spawn(pieces.clone(), id, run::run(batch, state.clone(), pieces));
     Ok(response)
 }
 
+/// Looks for a line that deserves a warning, on another thread if the batch is large.
 async fn find_mistake(state: Arc<HttpState>, batch: Arc<BatchRequest>) -> Option<Mistake> {
     let bytes = batch.lines.iter().map(Bytes::len).sum();
     aside(bytes, move || first_mistake(&*state, &batch.client, &batch.lines)).await
@@ -83,32 +96,36 @@ async fn find_mistake(state: Arc<HttpState>, batch: Arc<BatchRequest>) -> Option
 
 impl BatchRequest {
     async fn read(Call { state, parts, incoming, id, timing, permit, .. }: Call<'_>) -> Result<Self, Problem> {
-        let (client, admitted) = (Client::of(&parts.extensions), std::mem::take(permit));
+        let client = Client::of(&parts.extensions);
+
+        // The lines run after the handler has returned, so the batch takes over the request's permit.
+        let admitted = std::mem::take(permit);
+
         Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-        refuse_choices(&parts.headers)?;
+        refuse_option_headers(&parts.headers)?;
         check_type(&parts.headers)?;
         let idempotency = IdempotencyKey::read(&parts.headers)?;
-        let (text, held) = read_text(state, &client, incoming, BYTES_MAX, timing).await?;
+
+        let (text, upload) = read_text(state, &client, incoming, BYTES_MAX, timing).await?;
         let Operations { framing, texts: lines } = split(text, "batch", LINES_MAX).await?;
-        let absent_etag = AbsentETag::of(state, &parts.headers);
-        let (expired_puts, request_id, trace) = (ExpiredPuts::of(&parts.headers), id.to_owned(), timing.trace.clone());
+
         Ok(Self {
             lines,
             framing,
-            absent_etag,
+            absent_etag: AbsentETag::of(state, &parts.headers),
             idempotency,
-            expired_puts,
-            request_id,
-            trace,
+            expired_puts: ExpiredPuts::of(&parts.headers),
+            request_id: id.to_owned(),
+            trace: timing.trace.clone(),
             client,
             has_paid_line: AtomicBool::new(true),
             _admitted: admitted,
-            _held: held,
+            _upload: upload,
         })
     }
 }
 
-/// Reads a body of lines. It counts among the uploads until the permit is dropped.
+/// Reads the whole body of a batch or a transaction. It counts among the node's uploads until the permit is dropped.
 pub(super) async fn read_text(
     state: &HttpState,
     client: &Client,
@@ -118,18 +135,22 @@ pub(super) async fn read_text(
 ) -> Result<(Bytes, Permit), Problem> {
     let bytes_max = bytes_max.min(state.shared.in_flight.upload_bytes_max(client));
     let limits = BodyLimits { bytes_max, stall: state.limits().body_stall() };
-    let mut held = state.admit(Class::Upload, client)?;
+    let mut upload = state.admit(Class::Upload, client)?;
+
     let began = Instant::now();
-    let body = body::collect(incoming, limits, &mut held).await;
+    let body = body::collect(incoming, limits, &mut upload).await;
     timing.body = Some(began.elapsed());
+
     let text = json_body::decoded(&body?)?;
-    held.grow_to(text.len().min(bytes_max))?;
-    Ok((text, held))
+    upload.grow_to(text.len().min(bytes_max))?;
+    Ok((text, upload))
 }
 
-/// Splits a body into its operations. `request` names their request in an error.
+/// Splits a body into the texts of its lines. `request` is the word for the request in an error message.
 pub(super) async fn split(body: Bytes, request: &str, lines_max: usize) -> Result<Operations, Problem> {
-    aside(body.len(), move || Operations::split(&body, lines_max)).await.map_err(|error| {
+    let operations = aside(body.len(), move || Operations::split(&body, lines_max)).await;
+
+    operations.map_err(|error| {
         let kind = match error {
             FramingError::TooMany(_) => Kind::ValueTooLarge,
             FramingError::Syntax(_) => Kind::BadRequest,
@@ -138,24 +159,28 @@ pub(super) async fn split(body: Bytes, request: &str, lines_max: usize) -> Resul
     })
 }
 
-/// Refuses `Rondo-…` headers, because each line has fields for these options.
-fn refuse_choices(headers: &HeaderMap) -> Result<(), Problem> {
-    match headers.iter().find(|(name, value)| name.as_str().starts_with("rondo-") && !value.is_empty()) {
-        Some((name, value)) => {
+/// Refuses `Rondo-…` headers, because each line has fields for these options. An empty header counts as absent.
+fn refuse_option_headers(headers: &HeaderMap) -> Result<(), Problem> {
+    for (name, value) in headers {
+        if name.as_str().starts_with("rondo-") && !value.is_empty() {
             let value = String::from_utf8_lossy(value.as_bytes());
-            Err(Problem::parameter(&params::title(name), &value, "no Rondo-… header on a batch; use the line's fields"))
+            let allowed = "no Rondo-… header on a batch; use the line's fields";
+            return Err(Problem::parameter(&params::title(name), &value, allowed));
         }
-        None => Ok(()),
     }
+    Ok(())
 }
 
-/// Accepts JSON by any of its names, and the default types of curl, `fetch` and generated clients. Forms can send those too, but
-/// [`check_post`](crate::auth::cross_origin::check_post) has refused the ones from other sites.
+/// Checks the `Content-Type` of a batch or a transaction, if it has one.
 pub(super) fn check_type(headers: &HeaderMap) -> Result<(), Problem> {
-    let Some(sent) = headers.get(CONTENT_TYPE) else { return Ok(()) };
-    let text = String::from_utf8_lossy(sent.as_bytes()).to_ascii_lowercase();
-    match text.split(';').next().unwrap_or_default().trim() {
+    let Some(header) = headers.get(CONTENT_TYPE) else { return Ok(()) };
+    let text = String::from_utf8_lossy(header.as_bytes()).to_ascii_lowercase();
+    let media_type = text.split(';').next().unwrap_or_default().trim();
+
+    match media_type {
         JSON | NDJSON | "application/ndjson" | "application/jsonl" => Ok(()),
+        // These are the defaults of curl, `fetch` and generated clients. HTML forms can send them too, but
+        // `cross_origin::check_post` has already refused forms from other sites.
         "application/octet-stream" | "application/x-www-form-urlencoded" | "text/plain" => Ok(()),
         other => {
             let allowed = format!("{JSON}, {NDJSON}");

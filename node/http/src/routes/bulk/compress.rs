@@ -1,4 +1,5 @@
-//! Compresses the responses to listings and batches, which can be long.
+//! Compresses the responses to listings and batches, which can be long. The router wraps those routes in
+//! [`compressed`].
 
 use std::convert::Infallible;
 
@@ -9,15 +10,16 @@ use tower_http::compression::CompressionLayer;
 
 use crate::router::{Stream, boxed};
 
-/// Compresses the response with the best encoding that the request accepts. Uses the fastest level, because the worker
-/// thread serves other requests too.
-pub(crate) async fn compressed<B: Send, F>(request: Request<B>, answer: impl Fn(Request<B>) -> F) -> Response<Stream>
+/// Runs `handler`, and compresses its response with the best encoding that the request accepts. Uses the fastest level,
+/// because the worker thread serves other requests too.
+pub(crate) async fn compressed<B: Send, F>(request: Request<B>, handler: impl Fn(Request<B>) -> F) -> Response<Stream>
 where
     F: Future<Output = Response<Stream>>,
 {
     let layer = CompressionLayer::new().quality(CompressionLevel::Fastest);
-    let plain = service_fn(|request| async { Ok::<_, Infallible>(answer(request).await) });
-    match layer.layer(plain).oneshot(request).await {
+    let uncompressed = service_fn(|request| async { Ok::<_, Infallible>(handler(request).await) });
+
+    match layer.layer(uncompressed).oneshot(request).await {
         Ok(response) => response.map(boxed),
         Err(impossible) => match impossible {},
     }

@@ -1,4 +1,8 @@
-//! Turns a line of a batch or a transaction into a checked request.
+//! Checks a line of a batch or a transaction.
+//!
+//! A *line* is one operation in JSON, such as `{"op":"get","bucket":"fruit","key":"apple"}`. Once `rondo_lines` has
+//! parsed it, both routes call [`check_scopes`] and [`check`]. These turn the line into the same [`KeyRequest`] as a
+//! single GET, PUT or DELETE, so that the same rules apply to its options and conditions.
 
 use bytes::Bytes;
 use memchr::memmem::Finder;
@@ -15,15 +19,16 @@ use crate::request::query::Query;
 use crate::routes::kv::operation::Operation;
 use crate::routes::kv::request::{Checked, KeyRequest, NodeFacts, Verb};
 
-/// Bucket and key, as they were sent.
+/// The bucket and the key of a line, as the client sent them.
 pub(crate) type ObjectName = (String, String);
 
-/// The result of [`Line::parse`].
+/// The result of [`Line::parse`]. `Ok(None)` is an `end` line, such as the last line of a dump, which has no effect.
 pub(crate) type Parsed = Result<Option<Line>, LineError>;
 
-/// `None` for a line that could not be parsed, and for the last line of a dump.
-pub(crate) fn name(line: &Parsed) -> Option<ObjectName> {
-    line.as_ref().ok()?.as_ref().map(|line| (line.bucket.clone(), line.key.clone()))
+/// The bucket and the key of a line. `None` for an `end` line, and for a line that could not be parsed.
+pub(crate) fn name(parsed: &Parsed) -> Option<ObjectName> {
+    let Ok(Some(line)) = parsed else { return None };
+    Some((line.bucket.clone(), line.key.clone()))
 }
 
 impl From<LineError> for Problem {
@@ -43,10 +48,13 @@ impl From<LineError> for Problem {
     }
 }
 
+/// Checks that the client's access token, if it has one, permits the line's operation on the line's bucket.
 pub(crate) fn check_scopes(line: &Line, client: &Client) -> Result<(), Problem> {
     let Some(sender) = client.sender() else { return Ok(()) };
+
     let scope = if line.is_read() || line.is_check() { Scope::Read } else { Scope::Write };
     access::require(sender, scope, &line.bucket)?;
+
     if line.reads_as_it_writes() {
         access::require(sender, Scope::Read, &line.bucket)?;
     }
@@ -57,13 +65,13 @@ pub(crate) fn check_scopes(line: &Line, client: &Client) -> Result<(), Problem> 
 pub(crate) enum Task {
     Get,
     Write(Operation),
-    /// A put whose `expires` has passed.
+    /// A put whose `expires` time has already passed.
     ExpiredPut(Operation),
-    /// Replaces all versions. They are checked one at a time.
+    /// A put with `siblings`, which replace all versions of the key. They are checked later, one at a time.
     Replace(Vec<Version>),
 }
 
-/// Checks a line that reads or writes.
+/// Checks a line that reads or writes. Returns its key, options and conditions, and the operation to run.
 pub(crate) fn check(
     node: &impl NodeFacts,
     client: &Client,
@@ -72,6 +80,7 @@ pub(crate) fn check(
 ) -> Result<(Checked, Task), Problem> {
     let operation = line.operation(value_bytes_max)?;
     let mut checked = check_options(node, client, line)?;
+
     let task = match operation {
         LineOperation::Get => Task::Get,
         LineOperation::Put(Content { value, metadata, expiry }) => {
@@ -87,36 +96,58 @@ pub(crate) fn check(
         LineOperation::Replace(versions) => Task::Replace(versions),
         LineOperation::Patch(patch) => Task::Write(Operation::Patch(patch)),
         LineOperation::JsonPatch(patch) => Task::Write(Operation::JsonPatch(patch)),
-        LineOperation::Add(sent) => Task::Write(Operation::Add(sent)),
+        LineOperation::Add(increment) => Task::Write(Operation::Add(increment)),
         LineOperation::Delete => Task::Write(Operation::Delete),
     };
     Ok((checked, task))
 }
 
-/// Checks the key, the options and the conditions of a line. A `check` has nothing else.
+/// Checks the key, the options and the conditions of a line. A transaction's `check` line consists of nothing else.
 pub(crate) fn check_options(node: &impl NodeFacts, client: &Client, line: &Line) -> Result<Checked, Problem> {
     let key = Key::new(&line.bucket, &line.key).map_err(path::refused)?;
-    KeyRequest::of_line(line, verb(line), key, &line.options()?, &Query::default()).check(node, client.clone())
+    let options = line.options()?;
+    KeyRequest::of_line(line, verb(line), key, &options, &Query::default()).check(node, client.clone())
 }
 
-/// The first likely mistake in a batch, whose response begins before its lines are checked. Only suspect lines are parsed for it.
+/// Finds the first line of a batch that is valid but probably not meant, such as one with an empty condition.
+///
+/// The warning goes into the response's headers, which are sent before the lines are checked. To avoid parsing every
+/// line twice, this parses only those whose text has both the name of a condition and an empty value.
 pub(crate) fn first_mistake(node: &impl NodeFacts, client: &Client, texts: &[Bytes]) -> Option<Mistake> {
-    let conditions = ["\"if_", "\"context\""].map(Finder::new);
-    let blanks = ["null", "\"\""].map(Finder::new);
-    let has_any = |text: &[u8], parts: &[Finder<'_>]| parts.iter().any(|part| part.find(text).is_some());
-    texts.iter().filter(|text| has_any(text, &conditions) && has_any(text, &blanks)).find_map(|text| {
-        let line = Line::parse(text).ok()??;
-        check_scopes(&line, client).ok()?;
-        let key = Key::new(&line.bucket, &line.key).ok()?;
-        KeyRequest::of_line(&line, verb(&line), key, &line.options().ok()?, &Query::default())
-            .mistake(&node.bucket(&line.bucket))
-    })
+    let condition_names = ["\"if_", "\"context\""].map(Finder::new);
+    let empty_values = ["null", "\"\""].map(Finder::new);
+
+    texts
+        .iter()
+        .filter(|text| contains_any(text, &condition_names) && contains_any(text, &empty_values))
+        .find_map(|text| mistake_in(node, client, text))
 }
 
+fn contains_any(text: &[u8], patterns: &[Finder<'_>]) -> bool {
+    patterns.iter().any(|pattern| pattern.find(text).is_some())
+}
+
+/// The likely mistake in one line. An invalid line has none: it gets an error when it runs.
+fn mistake_in(node: &impl NodeFacts, client: &Client, text: &Bytes) -> Option<Mistake> {
+    let Ok(Some(line)) = Line::parse(text) else { return None };
+    check_scopes(&line, client).ok()?;
+
+    let key = Key::new(&line.bucket, &line.key).ok()?;
+    let options = line.options().ok()?;
+    KeyRequest::of_line(&line, verb(&line), key, &options, &Query::default()).mistake(&node.bucket(&line.bucket))
+}
+
+/// The kind of single request that a line corresponds to. The other operations, `patch` and `add`, are edits.
 pub(crate) fn verb(line: &Line) -> Verb {
     const VERBS: [(&str, Verb); 4] =
         [("put", Verb::Put), ("get", Verb::Get), ("delete", Verb::Delete), ("check", Verb::Check)];
-    VERBS.into_iter().find(|(op, _)| line.has_op(op)).map_or(Verb::Edit, |(_, verb)| verb)
+
+    for (op, verb) in VERBS {
+        if line.has_op(op) {
+            return verb;
+        }
+    }
+    Verb::Edit
 }
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
-//! Renders the [`Reply`] or the problem of an operation as a line of the response to a batch or a transaction.
+//! Renders the result of one operation of a batch or a transaction as a JSON object.
+//!
+//! The object holds what a single request would get in its status, headers and body. It begins with `status`, `bucket`
+//! and `key`. [`succeeded`] continues it from a [`Reply`], and [`failed`] from a [`Problem`]. The JSON is appended to a
+//! buffer member by member.
 
 use bytes::Bytes;
 use http::header::ETAG;
@@ -23,7 +27,8 @@ const FIELDS: [(&str, &str); 6] = [
     ("If-None-Match", "if_none_match"),
 ];
 
-/// A response that is sent in one piece, in the format of its request. It has at least one result.
+/// Collects results for a response that is sent in one piece. Like the request, the response is either a JSON array or
+/// newline-delimited JSON. At least one result must be pushed, because the first one opens the array.
 pub(crate) struct Results {
     framing: Framing,
     body: Vec<u8>,
@@ -39,8 +44,14 @@ impl Results {
     }
 
     pub(crate) fn push(&mut self, result: &[u8]) {
-        let (opening, separator) = if self.framing == Framing::Array { ("[", ",\n") } else { ("", "\n") };
-        let before = if self.body.is_empty() { opening } else { separator };
+        let is_first = self.body.is_empty();
+        let before = match self.framing {
+            Framing::Array if is_first => "[",
+            Framing::Array => ",\n",
+            Framing::Lines if is_first => "",
+            Framing::Lines => "\n",
+        };
+
         self.body.extend_from_slice(before.as_bytes());
         self.body.extend_from_slice(result);
     }
@@ -51,9 +62,11 @@ impl Results {
     }
 }
 
-fn begun(status: u16, name: Option<&ObjectName>) -> Vec<u8> {
+/// Opens the object of a result, with its status and, if the line could be parsed, its bucket and key.
+fn open_result(status: u16, name: Option<&ObjectName>) -> Vec<u8> {
     let mut out = vec![b'{'];
     push(&mut out, "status", &status);
+
     if let Some((bucket, key)) = name {
         out.push(b',');
         push(&mut out, "bucket", bucket);
@@ -63,25 +76,29 @@ fn begun(status: u16, name: Option<&ObjectName>) -> Vec<u8> {
     out
 }
 
-/// The line of a successful operation, without its line end.
+/// The result of a successful operation, without a newline.
 pub(crate) async fn succeeded(name: Option<&ObjectName>, reply: Reply) -> Vec<u8> {
-    let mut out = begun(reply.status().as_u16(), name);
+    let mut out = open_result(reply.status().as_u16(), name);
     push_text(&mut out, "etag", reply.etag.as_ref().map(ETag::as_str));
     push_text(&mut out, "context", reply.context.as_deref());
     if reply.is_replayed {
         out.extend_from_slice(br#","replayed":true"#);
     }
-    // The head of a batch's response is sent before its lines run, so it cannot have a warning that depends on the key.
+
+    // A batch's response headers are sent before its lines run, so a warning that depends on the key has to go here.
     if let Some(warning) = &reply.warning {
         out.push(b',');
         push(&mut out, "warning", warning);
     }
+
     match reply.payload {
         Payload::Value(Sibling { value, metadata, .. }) => {
             let content_type = content_type(&metadata);
             let value = value.unwrap_or_default();
             push_text(&mut out, "content_type", Some(&content_type));
             push_description(&mut out, &metadata, reply.conflicts);
+
+            // A large value is encoded on another thread.
             out.push(b',');
             out = aside(value.len(), move || {
                 push_value(&mut out, &value, &content_type);
@@ -95,61 +112,77 @@ pub(crate) async fn succeeded(name: Option<&ObjectName>, reply: Reply) -> Vec<u8
             out.push(b',');
             push(&mut out, "value", &sum);
         }
-        // No line can ask for a list. It gets the versions with its 409.
+        // A line cannot ask for a list of versions. If the key has siblings, the line gets them with a 409 instead.
         Payload::Nothing | Payload::Unchanged(_) | Payload::List(..) => {}
     }
+
     out.push(b'}');
     out
 }
 
+/// Appends the members that describe a value: its encoding, expiry time, number of conflicts and user metadata.
 fn push_description(out: &mut Vec<u8>, metadata: &Metadata, conflicts: usize) {
     let encoding = str::from_utf8(&metadata.content_encoding).ok().filter(|encoding| !encoding.is_empty());
     push_text(out, "content_encoding", encoding);
     push_expiry(out, metadata.expires_us);
+
     if conflicts > 0 {
         out.push(b',');
         push(out, "conflicts", &conflicts);
     }
+
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     push_metadata(out, metadata.user.iter().map(|(name, value)| (text(name), text(value))));
 }
 
+/// Appends `expires`, unless the time is 0, which means never.
 fn push_expiry(out: &mut Vec<u8>, expires_us: u64) {
-    push_text(out, "expires", (expires_us != 0).then(|| rfc3339(expires_us)).as_deref());
+    if expires_us != 0 {
+        push_text(out, "expires", Some(&rfc3339(expires_us)));
+    }
 }
 
-/// The status and the line of a failed operation. Members that only some problems have, such as `siblings`, stand
-/// beside the problem.
-pub(crate) fn failed(name: Option<&ObjectName>, problem: Problem, id: &str) -> (u16, Vec<u8>) {
+/// The status and the result of a failed operation, without a newline.
+///
+/// The members that all problems share go into `error`. Those that only some problems have, such as `siblings`, are
+/// called the problem's *tail*, and go beside `error`.
+pub(crate) fn failed(name: Option<&ObjectName>, problem: Problem, request_id: &str) -> (u16, Vec<u8>) {
     let mut problem = with_field_names(problem);
-    let status = problem.kind().parts().0;
-    let mut out = begun(status, name);
-    let tail = problem.tail();
-    if tail.is_empty() || problem.kind() == Kind::Siblings {
+    let (status, ..) = problem.kind().parts();
+    let mut out = open_result(status, name);
+
+    // What a single request would get in headers. The tail of a 409 has the context already, but not the ETag.
+    let has_tail = !problem.tail().is_empty();
+    if !has_tail || problem.kind() == Kind::Siblings {
         push_text(&mut out, "etag", problem.header_text(&ETAG).map(unquoted));
     }
-    if tail.is_empty() {
+    if !has_tail {
         push_text(&mut out, "context", problem.header_text(&CONTEXT));
     }
     if problem.header_text(&IDEMPOTENCY_FINAL).is_some() {
         out.extend_from_slice(br#","final":true"#);
     }
+
     let mut out = problem.take_tail_after(&out);
     out.extend_from_slice(b",\"error\":");
-    out.extend_from_slice(&problem.common_json(id));
+    out.extend_from_slice(&problem.common_json(request_id));
     out.push(b'}');
     (status, out)
 }
 
-/// Lets a problem name the field of a line, and not the header that it stands for.
-pub(crate) fn with_field_names(problem: Problem) -> Problem {
-    FIELDS.into_iter().fold(problem, |problem, (header, field)| problem.renaming(header, field))
+/// Makes a problem that names a request header name the corresponding field of a line instead.
+pub(crate) fn with_field_names(mut problem: Problem) -> Problem {
+    for (header, field) in FIELDS {
+        problem = problem.renaming(header, field);
+    }
+    problem
 }
 
 fn unquoted(etag: &str) -> &str {
     etag.trim_matches('"')
 }
 
+/// Appends a comma and a string member, if there is a value.
 fn push_text(out: &mut Vec<u8>, name: &str, value: Option<&str>) {
     if let Some(value) = value {
         out.push(b',');

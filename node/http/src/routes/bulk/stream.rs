@@ -1,4 +1,10 @@
 //! A response body that is produced while it is being sent.
+//!
+//! A handler calls [`lines`], [`array()`] or [`events`], and gets a response and a [`BodySender`]. It returns the
+//! response at once, and [spawns](spawn) a task that sends the body in chunks, called *pieces*. The channel between
+//! them holds one piece, so a slow client slows the task down instead of filling the node's memory.
+//!
+//! The status is 200 before the work is done. A later failure is therefore reported in a [last line](push_error).
 
 use std::future::ready;
 use std::io;
@@ -18,7 +24,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::problem::Problem;
 use crate::router::{Body, boxed};
 
-/// Media type of newline-delimited JSON.
+/// The media type of newline-delimited JSON.
 pub(crate) const NDJSON: &str = "application/x-ndjson";
 
 /// Takes the pieces of the body. A send waits until the client has taken the previous piece. It fails once the client
@@ -32,6 +38,7 @@ pub(crate) enum Stopped {
     Gone,
 }
 
+/// The receiving end of a [`BodySender`], from which hyper takes the pieces.
 struct StreamBody(mpsc::Receiver<Bytes>);
 
 impl hyper::body::Body for StreamBody {
@@ -39,7 +46,8 @@ impl hyper::body::Body for StreamBody {
     type Error = io::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
-        self.0.poll_recv(cx).map(|piece| piece.map(|piece| Ok(Frame::data(piece))))
+        let received = std::task::ready!(self.0.poll_recv(cx));
+        Poll::Ready(received.map(|piece| Ok(Frame::data(piece))))
     }
 }
 
@@ -51,48 +59,59 @@ pub(crate) fn lines() -> (BodySender, Response<Body>) {
 /// Like [`lines`], but the client gets the lines as the items of a JSON array.
 pub(crate) fn array() -> (BodySender, Response<Body>) {
     let (pieces, response) = begin("application/json");
-    let as_array = |lines: Body| {
-        let text = |text| stream::iter([Ok(Bytes::from_static(text))]);
-        // A line end becomes a comma only if another line follows.
-        let mut separator: &[u8] = b"";
-        let items = lines.into_data_stream().map_ok(move |piece| {
-            let before = Bytes::from_static(separator);
-            separator = if piece.ends_with(b"\n") { b",\n" } else { b"" };
-            stream::iter([Ok(before), Ok(with_commas(piece))])
-        });
-        let all = text(b"[").chain(items.try_flatten()).chain(text(b"]\n"));
-        let frames = all.try_filter(|piece| ready(!piece.is_empty())).map_ok(Frame::data);
-        Either::Right(boxed(http_body_util::StreamBody::new(frames)))
-    };
-    (pieces, response.map(as_array))
+    (pieces, response.map(lines_to_array))
 }
 
-/// Puts commas between lines, and drops the last line end. A piece without line ends is not copied, because it may hold a permit.
+/// Converts a body of newline-delimited JSON to a JSON array, piece by piece.
+fn lines_to_array(lines: Body) -> Body {
+    // A newline at the end of a piece is held back, because it needs a comma only if another piece follows.
+    let mut separator: &[u8] = b"";
+    let items = lines.into_data_stream().map_ok(move |piece| {
+        let before = Bytes::from_static(separator);
+        separator = if piece.ends_with(b"\n") { b",\n" } else { b"" };
+        stream::iter([Ok(before), Ok(with_commas(piece))])
+    });
+
+    let opening = stream::iter([Ok(Bytes::from_static(b"["))]);
+    let closing = stream::iter([Ok(Bytes::from_static(b"]\n"))]);
+    let array = opening.chain(items.try_flatten()).chain(closing);
+
+    let frames = array.try_filter(|piece| ready(!piece.is_empty())).map_ok(Frame::data);
+    Either::Right(boxed(http_body_util::StreamBody::new(frames)))
+}
+
+/// Puts commas between the lines of a piece, and drops its last newline.
 fn with_commas(piece: Bytes) -> Bytes {
+    // Such a piece may hold a memory permit until it is sent, which a copy would not.
     if !piece.contains(&b'\n') {
         return piece;
     }
-    let lines = piece.strip_suffix(b"\n").unwrap_or(&piece).split(|&byte| byte == b'\n');
-    Vec::from_iter(lines).join(&b",\n"[..]).into()
+
+    let text = piece.strip_suffix(b"\n").unwrap_or(&piece);
+    let lines: Vec<&[u8]> = text.split(|&byte| byte == b'\n').collect();
+    lines.join(&b",\n"[..]).into()
 }
 
-/// Sends one line, and returns when it has left this node's memory.
+/// Sends one line that ends in a newline, and returns once the line has left this node's memory.
 pub(crate) async fn send_line_and_wait(pieces: &BodySender, mut line: Vec<u8>) -> Result<(), Stopped> {
-    // The line end goes separately, so that an array needs no copy of the line.
-    let end = line.split_off(line.len().saturating_sub(1));
-    let (sent, is_sent) = oneshot::channel();
-    for piece in [Bytes::from_owner(WatchedLine { line, _sent: sent }), end.into()] {
+    // The newline is a piece of its own, so that `with_commas` need not copy the line.
+    let newline = line.split_off(line.len().saturating_sub(1));
+
+    let (on_drop, dropped) = oneshot::channel();
+    let line = Bytes::from_owner(WatchedLine { line, _on_drop: on_drop });
+    for piece in [line, newline.into()] {
         pieces.send(piece).await.map_err(|_| Stopped::Gone)?;
     }
 
-    drop(is_sent.await);
+    // Nothing is ever sent on this channel. It closes when the line is dropped.
+    drop(dropped.await);
     Ok(())
 }
 
-/// Dropping this wakes its sender.
+/// A line that wakes [`send_line_and_wait`] when it is dropped.
 struct WatchedLine {
     line: Vec<u8>,
-    _sent: oneshot::Sender<()>,
+    _on_drop: oneshot::Sender<()>,
 }
 
 impl AsRef<[u8]> for WatchedLine {
@@ -101,13 +120,15 @@ impl AsRef<[u8]> for WatchedLine {
     }
 }
 
-/// Runs the task that sends lines to `pieces`. If it panics, the response ends with an error instead of looking complete.
+/// Runs the task that sends lines to `pieces`. If it panics, the response ends with an error instead of looking
+/// complete.
 pub(crate) fn spawn(pieces: BodySender, request_id: &str, task: impl Future<Output = ()> + Send + 'static) {
     let id = request_id.to_owned();
     rondo_host::spawn(async move {
         if let Err(panicked) = contained(&id, task).await {
             let mut line = Vec::new();
             push_error(&mut line, &panicked.into(), &id);
+
             // An error means that the client is gone.
             drop(pieces.send(line.into()).await);
         }
@@ -119,11 +140,14 @@ pub(crate) fn events() -> (BodySender, Response<Body>) {
     begin("text/event-stream")
 }
 
-/// A 200 response of any type.
+/// A 200 response of any media type. The body ends when the sender is dropped.
 pub(crate) fn begin(content_type: &'static str) -> (BodySender, Response<Body>) {
-    let (pieces, received) = mpsc::channel(1);
-    let mut response = Response::new(Either::Right(StreamBody(received).boxed_unsync()));
+    let (pieces, receiver) = mpsc::channel(1);
+    let body = StreamBody(receiver).boxed_unsync();
+
+    let mut response = Response::new(Either::Right(body));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+
     // Otherwise nginx holds the pieces back until its buffer is full.
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     (pieces, response)

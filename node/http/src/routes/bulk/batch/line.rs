@@ -1,4 +1,7 @@
-//! One line of a batch. It becomes the same read or write as a single request, so that the same rules apply.
+//! Runs one line of a batch, in the task that the batch's scheduler has started for it.
+//!
+//! The line is authorised, admitted and checked, and then becomes the same read or write as a single request, so that
+//! the same rules apply.
 
 use std::sync::atomic::Ordering;
 
@@ -11,8 +14,7 @@ use crate::problem::Problem;
 use crate::request::content_negotiation::ResponseFormat;
 pub(super) use crate::routes::bulk::line::{ObjectName, Parsed, name};
 use crate::routes::bulk::line::{Task, check, check_scopes, verb};
-pub(super) use crate::routes::bulk::result::failed;
-use crate::routes::bulk::result::succeeded;
+use crate::routes::bulk::result;
 use crate::routes::kv::get::NotRead;
 use crate::routes::kv::operation::Write;
 use crate::routes::kv::reply::Reply;
@@ -23,89 +25,131 @@ use crate::telemetry::metrics;
 use crate::telemetry::request_timing::RequestTiming;
 
 use super::BatchRequest;
-use super::names::LineName;
+use super::names::LineIdempotency;
 use super::replace::replace;
 use super::width::{Ending, Weight};
 
-/// The kind of request that a line stands for.
-pub(super) fn metric(line: &Parsed) -> metrics::Operation {
-    let is_its = |(op, _): &(&str, _)| matches!(line, Ok(Some(line)) if line.has_op(op));
-    metrics::LINE_OPS.into_iter().find(is_its).map_or(metrics::Operation::Other, |(_, operation)| operation)
+/// The result of a line that has run.
+pub(super) struct LineResult {
+    pub(super) status: u16,
+    /// The JSON object for the response, without a newline.
+    pub(super) text: Vec<u8>,
+    pub(super) ending: Ending,
 }
 
-/// Carries out a line. Returns its status and the line of the response without its line end, and how it has ended.
+impl LineResult {
+    pub(super) fn failed(name: Option<&ObjectName>, problem: Problem, request_id: &str, ending: Ending) -> Self {
+        let (status, text) = result::failed(name, problem, request_id);
+        Self { status, text, ending }
+    }
+}
+
+/// The kind of request as which a line counts in the metrics.
+pub(super) fn metric(line: &Parsed) -> metrics::Operation {
+    let Ok(Some(line)) = line else { return metrics::Operation::Other };
+
+    for (op, operation) in metrics::LINE_OPS {
+        if line.has_op(op) {
+            return operation;
+        }
+    }
+    metrics::Operation::Other
+}
+
+/// Runs a line and renders its result, whether it succeeds or fails.
 ///
-/// The line has the memory for these `siblings`. A read that meets larger ones returns them as the error.
-pub(super) async fn answer(
+/// The caller has reserved memory for `siblings`. If a read finds larger ones, their size is returned as the error, and
+/// the caller must run the line again with more memory.
+pub(super) async fn run(
     state: &HttpState,
     batch: &BatchRequest,
     line: Parsed,
-    line_name: LineName,
+    idempotency: LineIdempotency,
     weight: &Weight,
     siblings: ExpectedSiblings,
     timing: &mut RequestTiming,
-) -> Result<((u16, Vec<u8>), Ending), ExpectedSiblings> {
+) -> Result<LineResult, ExpectedSiblings> {
     let name = name(&line);
-    let answer = match line {
+    let reply = match line {
+        // An `end` line, such as the last line of a dump, has no effect.
         Ok(None) => Ok(Reply::default()),
-        Ok(Some(line)) => carry_out(state, batch, line, line_name, weight, siblings, timing).await,
+        Ok(Some(line)) => carry_out(state, batch, line, idempotency, weight, siblings, timing).await,
         Err(error) => Err(NotRead::Failed(error.into())),
     };
-    match answer {
-        Ok(reply) => Ok(((reply.status().as_u16(), succeeded(name.as_ref(), reply).await), Ending::Done)),
+
+    match reply {
+        Ok(reply) => {
+            let status = reply.status().as_u16();
+            let text = result::succeeded(name.as_ref(), reply).await;
+            Ok(LineResult { status, text, ending: Ending::Done })
+        }
         Err(NotRead::NeedsMemory(larger)) => Err(larger),
         Err(NotRead::Failed(problem)) => {
             let ending = if problem.is_turned_away() { Ending::TurnedAway } else { Ending::Failed };
-            Ok((failed(name.as_ref(), problem, &batch.request_id), ending))
+            Ok(LineResult::failed(name.as_ref(), problem, &batch.request_id, ending))
         }
     }
 }
 
-/// A line needs the access of a request of its own, and counts like one.
+/// Checks a line against the client's access token, and counts it towards the token's rate limit.
 fn check_access(state: &HttpState, line: &Line, batch: &BatchRequest) -> Result<(), Problem> {
+    // The token may have been revoked since the batch began.
     batch.client.confirm(state)?;
     check_scopes(line, &batch.client)?;
+
+    // The batch's own request has already counted in place of one line.
     let is_paid = batch.has_paid_line.swap(false, Ordering::Relaxed);
-    state.admit(if is_paid { Class::Free } else { Class::TokenRate }, &batch.client).map(drop)
+    let class = if is_paid { Class::Free } else { Class::TokenRate };
+    state.admit(class, &batch.client).map(drop)
 }
 
 async fn carry_out(
     state: &HttpState,
     batch: &BatchRequest,
     line: Line,
-    line_name: LineName,
+    idempotency: LineIdempotency,
     weight: &Weight,
     siblings: ExpectedSiblings,
     timing: &mut RequestTiming,
 ) -> Result<Reply, NotRead> {
     check_access(state, &line, batch)?;
     let BatchRequest { client, expired_puts, absent_etag, .. } = batch;
+
+    // A line beyond the batch's usual number already counts in the node's spare room, instead of among the requests.
+    // No line counts among the uploads, because the batch as a whole does.
     let has_spare_room = matches!(weight, Weight::Extra(_));
-    let _admitted = state.admit(if has_spare_room { Class::Free } else { Class::Request }, client)?;
-    // The batch as a whole counts among the uploads. Its lines do not count again.
+    let class = if has_spare_room { Class::Free } else { Class::Request };
+    let _admitted = state.admit(class, client)?;
+
     let value_bytes_max = state.value_bytes_max(&state.service().bucket(&line.bucket), client);
-    let (Checked { mut asked, condition, read_conditions }, task) = check(state, client, &line, value_bytes_max)?;
+    let (checked, task) = check(state, client, &line, value_bytes_max)?;
+    let Checked { asked: mut request, condition, read_conditions } = checked;
+
     let kind = verb(&line).kind();
-    asked.admit(state, kind)?;
-    asked.has_spare_room = has_spare_room;
-    asked.idempotency_key = match line_name {
-        LineName::None => None,
-        LineName::Key(key) => Some(key),
-        LineName::Reused => return Err(objects::failed(state, Failure::IdempotencyKeyReused, &asked, kind).into()),
+    request.admit(state, kind)?;
+    request.has_spare_room = has_spare_room;
+    request.idempotency_key = match idempotency {
+        LineIdempotency::None => None,
+        LineIdempotency::Key(key) => Some(key),
+        LineIdempotency::Reused => {
+            return Err(objects::failed(state, Failure::IdempotencyKeyReused, &request, kind).into());
+        }
     };
+
     let reply = match task {
         Task::Get => {
             let format = ResponseFormat::Value(None);
-            return match get::read(state, &asked, asked.began(), siblings, &format, &read_conditions, timing).await {
+            let began = request.began();
+            return match get::read(state, &request, began, siblings, &format, &read_conditions, timing).await {
                 Err(NotRead::Failed(problem)) => Err(absent_etag.add_to(problem).into()),
                 other => other,
             };
         }
         Task::Write(operation) => {
-            write::answer(state, Write::of_body(state, &asked, operation, condition).await?, timing).await
+            write::answer(state, Write::of_body(state, &request, operation, condition).await?, timing).await
         }
-        Task::ExpiredPut(put) => Box::pin(expired_puts.answer(state, &asked, put, condition, timing)).await,
-        Task::Replace(versions) => Box::pin(replace(state, *asked, versions, *expired_puts, timing)).await,
+        Task::ExpiredPut(put) => Box::pin(expired_puts.answer(state, &request, put, condition, timing)).await,
+        Task::Replace(versions) => Box::pin(replace(state, *request, versions, *expired_puts, timing)).await,
     };
     Ok(reply?)
 }

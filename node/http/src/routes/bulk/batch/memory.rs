@@ -1,5 +1,10 @@
-//! What the lines of a batch reserve in the [memory budget](crate::admission::budget): first the size of the stored value, and then
-//! that of the result. Their own text counts among the uploads.
+//! What a line of a batch reserves in the node's [memory budget](crate::admission::budget).
+//!
+//! While a line runs, it holds memory for the stored value that it loads. Afterwards it holds memory for its result,
+//! until that is sent. The line's own text is not counted here, but among the uploads.
+//!
+//! Only the oldest running line of a batch waits for memory, so that the batch makes progress. Any other line starts
+//! only if the budget has room for it at once.
 
 use std::time::Duration;
 
@@ -16,13 +21,14 @@ use crate::state::HttpState;
 #[derive(Clone, Copy)]
 pub(super) enum ValueSize {
     Known(usize),
-    /// From the results of earlier lines, so the value may be much larger.
+    /// A guess from the results of earlier lines. The value may be much larger.
     Estimated(usize),
     /// The key has large siblings.
     Siblings(ExpectedSiblings),
 }
 
 impl ValueSize {
+    /// The number of bytes that the line will probably need.
     pub(super) fn expected(self) -> usize {
         match self {
             Self::Known(bytes) | Self::Estimated(bytes) => bytes,
@@ -32,9 +38,13 @@ impl ValueSize {
 
     /// The siblings that the reservation covers.
     pub(super) fn siblings(self) -> ExpectedSiblings {
-        if let Self::Siblings(siblings) = self { siblings } else { ExpectedSiblings::default() }
+        match self {
+            Self::Siblings(siblings) => siblings,
+            Self::Known(_) | Self::Estimated(_) => ExpectedSiblings::default(),
+        }
     }
 
+    /// The number of bytes to reserve. A guess is raised to the budget's allowance for a value of unknown size.
     fn to_reserve(self, budget: &Budget) -> usize {
         match self {
             Self::Known(_) | Self::Siblings(_) => self.expected(),
@@ -47,39 +57,51 @@ impl ValueSize {
 pub(super) struct LineMemory {
     reservation: Reservation,
     pub(super) size: ValueSize,
-    /// Set for the oldest line in progress. No other one waits for memory.
-    patience: Option<Duration>,
+    /// How long the oldest running line may wait for its memory. `None` for any other line, which has its memory
+    /// already.
+    wait_max: Option<Duration>,
 }
 
 impl LineMemory {
-    /// For a line that has no earlier one in progress.
-    pub(super) fn of_oldest(state: &HttpState, client: &Client, size: ValueSize, patience: Duration) -> Self {
-        Self { reservation: state.reservation(client), size, patience: Some(patience) }
+    /// An empty reservation for the oldest running line. [`Self::wait_until_granted`] fills it.
+    pub(super) fn for_oldest(state: &HttpState, client: &Client, size: ValueSize, wait_max: Duration) -> Self {
+        Self { reservation: state.reservation(client), size, wait_max: Some(wait_max) }
     }
 
-    /// For a further line, if there is room now.
-    pub(super) fn of_further(state: &HttpState, client: &Client, size: ValueSize) -> Option<Self> {
+    /// Reserves memory for a line that runs beside earlier ones. `None` if the budget has no room now.
+    pub(super) fn try_reserve(state: &HttpState, client: &Client, size: ValueSize) -> Option<Self> {
         let budget = &state.shared.budget;
         if matches!(size, ValueSize::Estimated(_)) && !budget.has_room_for_unknown() {
             return None;
         }
-        Some(Self { reservation: state.try_reserve(client, size.to_reserve(budget))?, size, patience: None })
+
+        let reservation = state.try_reserve(client, size.to_reserve(budget))?;
+        Some(Self { reservation, size, wait_max: None })
     }
 
-    /// Waits until the line may begin, or returns a 429.
-    pub(super) async fn granted(&self) -> Result<(), Problem> {
-        let Some(patience) = self.patience else { return Ok(()) };
+    /// Waits until the line has its memory, or returns a 429.
+    pub(super) async fn wait_until_granted(&self) -> Result<(), Problem> {
+        let Some(wait_max) = self.wait_max else { return Ok(()) };
+
         let value_bytes = self.size.to_reserve(self.reservation.budget());
-        budget::reserve(&self.reservation, OPERATION_BYTES + value_bytes, patience).await
+        budget::reserve(&self.reservation, OPERATION_BYTES + value_bytes, wait_max).await
     }
 
-    /// Whether the result of a read may wait for earlier lines. Base64 and escapes make it somewhat larger than its value.
+    /// Whether the result of a read, which has this many bytes, may stay in memory until earlier results are sent.
+    /// Enlarges the reservation if that is necessary.
     pub(super) fn may_keep(&self, bytes: usize) -> bool {
-        let is_expected = bytes <= Budget::SMALL_BYTES.max(2 * self.size.expected());
-        is_expected || self.patience.is_some() || self.reservation.try_resize(bytes)
+        // Base64 and escapes make a result somewhat larger than its value.
+        let expected_bytes_max = Budget::SMALL_BYTES.max(2 * self.size.expected());
+        if bytes <= expected_bytes_max {
+            return true;
+        }
+
+        // The oldest line has no earlier results to wait for.
+        let is_oldest = self.wait_max.is_some();
+        is_oldest || self.reservation.try_resize(bytes)
     }
 
-    /// Counts the result until it is sent.
+    /// Counts the result in the budget until it is sent.
     pub(super) fn keep(self, result: Vec<u8>) -> Bytes {
         budget::until_sent(self.reservation, result)
     }

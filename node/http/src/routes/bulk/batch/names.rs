@@ -1,4 +1,12 @@
-//! Gives each line of a batch with an `Idempotency-Key` a key of its own, and its place (V16).
+//! Derives an idempotency key for each line of a batch that has an `Idempotency-Key`, so that replicas recognise the
+//! lines of a retried batch one by one.
+//!
+//! The derived key also carries the line's position in the batch. The lines on one key must take effect in their order,
+//! even across attempts (V16):
+//!
+//! 1. A batch puts `a` and then `b` on the same key. The first line fails, and so leaves no receipt.
+//! 2. The second line stores `b`, and its receipt records its position.
+//! 3. The client retries the batch. The receipt shows that a later line has taken effect, so `a` does not replace `b`.
 
 use std::collections::HashMap;
 
@@ -10,58 +18,70 @@ use super::LINES_MAX;
 use super::line::{ObjectName, Parsed};
 use crate::telemetry::request_id::IdempotencyKey;
 
+// A `LinePosition` counts lines in 16 bits.
 const _: () = assert!(LINES_MAX < u16::MAX as usize);
 
-/// How a line is told from other writes.
+/// How a retry of a line is recognised.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum LineName {
-    /// The batch has no `Idempotency-Key`.
+pub(super) enum LineIdempotency {
+    /// The batch has no `Idempotency-Key`, or the line names no key.
     None,
     Key(IdempotencyKey),
-    /// An earlier line on its key has shown that the `Idempotency-Key` is that of another batch. This line may have been a part of
-    /// that one too, in another place.
+    /// An earlier line on the same key has shown that another batch used the same `Idempotency-Key`. This line is
+    /// refused too, because it may have been part of that batch, at another position.
     Reused,
 }
 
-/// What the lines so far have done on one key.
+/// What is known from the lines so far on one key.
 #[derive(Debug, Default)]
-struct KeyLines {
-    count: u16,
+struct KeyHistory {
+    line_count: u16,
     has_met_other_batch: bool,
 }
 
-/// Names the lines of one batch, in their order.
+/// Hands out the idempotency keys for the lines of one batch.
 #[derive(Debug)]
-pub(super) struct Names {
-    batch: Option<IdempotencyKey>,
-    /// By a hash of bucket and key.
-    keys: HashMap<u64, KeyLines>,
-    /// Whether a line without effect has come. A client library sends one in the place of each line that is done.
+pub(super) struct LineKeys {
+    batch_key: Option<IdempotencyKey>,
+    /// Indexed by a hash of the bucket and the key.
+    histories: HashMap<u64, KeyHistory>,
+    /// Whether the batch has had a line without effect. When a client library retries a batch, it sends such a
+    /// placeholder instead of each line that is done.
     has_placeholders: bool,
 }
 
-impl Names {
-    pub(super) fn new(batch: Option<IdempotencyKey>) -> Self {
-        Self { batch, keys: HashMap::new(), has_placeholders: false }
+impl LineKeys {
+    pub(super) fn new(batch_key: Option<IdempotencyKey>) -> Self {
+        Self { batch_key, histories: HashMap::new(), has_placeholders: false }
     }
 
-    /// The name of the next line. It has a place only if the cluster version allows that.
-    pub(super) fn next(&mut self, index: usize, line: &Parsed, version: Option<ClusterVersion>) -> LineName {
-        self.has_placeholders |= matches!(line, Ok(None));
-        let (Some(batch), Ok(Some(line))) = (self.batch, line) else { return LineName::None };
-        let lines = self.keys.entry(hash(&line.bucket, &line.key)).or_default();
-        if lines.has_met_other_batch {
-            return LineName::Reused;
+    /// The idempotency key of the next line. Must be called once for each line, in order.
+    pub(super) fn next(&mut self, index: usize, line: &Parsed, version: Option<ClusterVersion>) -> LineIdempotency {
+        if matches!(line, Ok(None)) {
+            self.has_placeholders = true;
         }
-        let rank = (!self.has_placeholders).then_some(lines.count);
-        lines.count += 1;
-        let place = LinePosition { batch: batch.hash(), index: index as u16, rank };
-        LineName::Key(batch.of_line(index).at((version >= Some(ClusterVersion::EXACT_BATCHES)).then_some(place)))
+        let Some(batch_key) = self.batch_key else { return LineIdempotency::None };
+        let Ok(Some(line)) = line else { return LineIdempotency::None };
+
+        let history = self.histories.entry(hash(&line.bucket, &line.key)).or_default();
+        if history.has_met_other_batch {
+            return LineIdempotency::Reused;
+        }
+
+        // The rank is the number of earlier lines on this key. A placeholder names no key, so it makes that unknown.
+        let rank = if self.has_placeholders { None } else { Some(history.line_count) };
+        history.line_count += 1;
+
+        let position = LinePosition { batch: batch_key.hash(), index: index as u16, rank };
+        let supports_positions = version.is_some_and(|version| version >= ClusterVersion::EXACT_BATCHES);
+        let position = if supports_positions { Some(position) } else { None };
+        LineIdempotency::Key(batch_key.of_line(index).at(position))
     }
 
-    /// Notes that a line was refused because its `Idempotency-Key` is that of another write.
+    /// Notes that a line on this key was refused because its idempotency key belongs to another write.
     pub(super) fn note_reuse(&mut self, (bucket, key): &ObjectName) {
-        self.keys.entry(hash(bucket, key)).or_default().has_met_other_batch = true;
+        let history = self.histories.entry(hash(bucket, key)).or_default();
+        history.has_met_other_batch = true;
     }
 }
 

@@ -1,4 +1,9 @@
-//! A line with `siblings`: all versions of a key, which replace everything that the key had.
+//! Runs a put line of a batch that has `siblings`: a list of versions that replace everything that the key holds. This
+//! is how a key with siblings is loaded from a dump.
+//!
+//! [`replace`] checks the versions, reads the key from a majority to learn what to replace, and writes the versions
+//! with the context of that read. They become siblings: none of them replaces another. A linearizable bucket takes only
+//! one version, and needs no read.
 
 mod one_by_one;
 
@@ -22,161 +27,218 @@ use crate::telemetry::request_timing::RequestTiming;
 
 const _: () = assert!(SIBLINGS_MAX == Bucket::SIBLINGS_MAX as usize);
 
-/// Stores the versions that have not expired. If there is none, the line counts as a put that has expired.
+/// Stores the versions that have not expired. If all have expired, the line is handled like a single expired put.
 ///
-/// They replace what a read finds, and what their coordinator has by then. No version replaces another. In a last-writer-wins
-/// bucket, the last one counts.
+/// The versions replace what the read finds, and what their coordinator has by the time of the write. In a
+/// last-writer-wins bucket, the last version in the line wins.
 pub(super) async fn replace(
     state: &HttpState,
-    mut asked: ObjectRequest,
+    mut request: ObjectRequest,
     versions: Vec<Version>,
     expired_puts: ExpiredPuts,
     timing: &mut RequestTiming,
 ) -> Result<Reply, Problem> {
-    let line = Line::check(state, &asked, &versions)?;
+    let line = SiblingsLine::check(state, &request, &versions)?;
+
     if line.live.is_empty() {
-        // If an earlier attempt has stored any version, it has stored this one.
-        asked.idempotency_key = line.name.map(|name| name.of_line(line.longest_lived));
-        let last = put(&asked, versions[line.longest_lived].content(asked.value_bytes_max(state))?);
-        return expired_puts.answer(state, &asked, last, None, timing).await;
+        // If an earlier attempt stored any version, it stored the one that expired last. So that one is sent.
+        request.idempotency_key = line.idempotency_key.map(|key| key.of_line(line.last_expired));
+        let content = versions[line.last_expired].content(request.value_bytes_max(state))?;
+        let expired_put = put(&request, content);
+        return expired_puts.answer(state, &request, expired_put, None, timing).await;
     }
-    if asked.bucket.is_linearizable() {
-        // Any write replaces all that a register has. A context would be a condition.
-        return write::answer(state, line.write(state, &mut asked, 0).await?, timing).await;
+
+    // Any write replaces all that a register holds. A context would make the write conditional.
+    if request.bucket.is_linearizable() {
+        let only_version = line.prepare_write(state, &mut request, 0).await?;
+        return write::answer(state, only_version, timing).await;
     }
-    let found = Found::read(state, &mut asked, &line, timing).await?;
-    let is_one_write = state.view()?.cluster_version() >= ClusterVersion::EXACT_BATCHES;
-    let Stored { dots, context, citations, is_replayed } = match is_one_write {
-        true => write_at_once(state, &mut asked, &line, &found, timing).await?,
-        false => one_by_one::write(state, &mut asked, &line, &found, timing).await?,
+
+    let existing = ExistingObject::read(state, &mut request, &line, timing).await?;
+    let can_write_at_once = state.view()?.cluster_version() >= ClusterVersion::EXACT_BATCHES;
+    let StoredVersions { dots, context, citations, is_replayed } = if can_write_at_once {
+        write_at_once(state, &mut request, &line, &existing, timing).await?
+    } else {
+        one_by_one::write(state, &mut request, &line, &existing, timing).await?
     };
-    let token = asked.tokens.seal_with_seen_fields(&asked.key, &context, &citations.0);
-    Ok(Reply { etag: ETag::of(dots), context: Some(token), is_replayed, ..Reply::default() })
+
+    let sealed_context = request.tokens.seal_with_seen_fields(&request.key, &context, &citations.0);
+    Ok(Reply { etag: ETag::of(dots), context: Some(sealed_context), is_replayed, ..Reply::default() })
 }
 
-/// What the client is told of its line.
-struct Stored {
+/// What the line has stored. The ETag and the context of its result are made from this.
+struct StoredVersions {
     /// The versions that a reader gets.
     dots: Vec<Dot>,
     context: CausalContext,
+    /// The receipts that travel with the context, so that replicas recognise retries of the writes that it covers.
     citations: Citations,
     is_replayed: bool,
 }
 
-/// Stores the versions with one write of the store: that of the last one, with the others beside it.
+/// Stores all versions atomically. It writes the last version, and attaches the others to that write.
 async fn write_at_once(
     state: &HttpState,
-    asked: &mut ObjectRequest,
-    line: &Line<'_>,
-    found: &Found,
+    request: &mut ObjectRequest,
+    line: &SiblingsLine<'_>,
+    existing: &ExistingObject,
     timing: &mut RequestTiming,
-) -> Result<Stored, Problem> {
+) -> Result<StoredVersions, Problem> {
     let last = line.live.len() - 1;
-    let mut beside = Vec::with_capacity(last);
+    let mut others = Vec::with_capacity(last);
     for index in 0..last {
-        beside.push(line.write(state, asked, index).await?.into_version(state));
+        let version = line.prepare_write(state, request, index).await?.into_version(state);
+        others.push(version);
     }
-    asked.context = Some(found.replaced());
-    let all = line.write(state, asked, last).await?.with_beside(beside.into());
-    let written = carry_out(state, all, timing).await?.answer;
-    let citations = answer_citations(state, asked, &written);
+
+    request.context = Some(existing.context_to_replace());
+    let write_of_all = line.prepare_write(state, request, last).await?.with_beside(others.into());
+    let written = carry_out(state, write_of_all, timing).await?.answer;
+
+    let citations = answer_citations(state, request, &written);
     let WriteAnswer { dot, context, is_replayed, .. } = written;
-    let shown_beside = if asked.bucket.conflict == Conflict::Siblings { last as u64 } else { 0 };
-    let dots = (dot.counter.saturating_sub(shown_beside)..=dot.counter).map(|counter| Dot { counter, ..dot }).collect();
-    Ok(Stored { dots, context, citations, is_replayed })
+
+    // The versions have consecutive dots, which end with `dot`. Readers see the others only if the bucket shows
+    // siblings.
+    let others_shown = if request.bucket.conflict == Conflict::Siblings { last as u64 } else { 0 };
+    let first_counter = dot.counter.saturating_sub(others_shown);
+    let dots = (first_counter..=dot.counter).map(|counter| Dot { counter, ..dot }).collect();
+    Ok(StoredVersions { dots, context, citations, is_replayed })
 }
 
-/// What a quorum has of the key before the line.
-struct Found {
+/// What a majority of the replicas hold for the key before the line is written.
+struct ExistingObject {
     read: ReadAnswer,
-    /// The ids of the line's writes, if it has an `Idempotency-Key`.
-    ids: Vec<u64>,
+    /// The ids of the line's writes, by which an earlier attempt is recognised. Empty without an `Idempotency-Key`.
+    write_ids: Vec<u64>,
 }
 
-impl Found {
+impl ExistingObject {
     async fn read(
         state: &HttpState,
-        asked: &mut ObjectRequest,
-        line: &Line<'_>,
+        request: &mut ObjectRequest,
+        line: &SiblingsLine<'_>,
         timing: &mut RequestTiming,
     ) -> Result<Self, Problem> {
-        let mut ids = Vec::new();
+        let mut write_ids = Vec::new();
         for index in 0..line.live.len() {
-            ids.extend(line.write(state, asked, index).await?.name().map(|name| name.id.get()));
+            if let Some(name) = line.prepare_write(state, request, index).await?.name() {
+                write_ids.push(name.id.get());
+            }
         }
-        asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n, asked.bucket.w);
-        let read = get::fetch(state, asked, timing).await;
-        let read = read.map_err(|failure| failed(state, failure, asked, RequestKind::Write));
-        let read = read.map_err(|problem| Need::Replacement.explain(state, asked, problem))?;
-        asked.document.seen_fields = read.citations(line.now_us).0.into();
-        Ok(Self { read, ids })
+
+        request.options.r = request.options.r.at_least_quorum(request.bucket.n, request.bucket.w);
+        let read = get::fetch(state, request, timing).await.map_err(|failure| {
+            let problem = failed(state, failure, request, RequestKind::Write);
+            Need::Replacement.explain(state, request, problem)
+        })?;
+
+        // The writes pass on the receipts that the read has seen, as they would with a client's context.
+        request.document.seen_fields = read.citations(line.now_us).0.into();
+        Ok(Self { read, write_ids })
     }
 
+    /// Whether an earlier attempt at this line has stored any of its versions.
     fn has_earlier_attempt(&self) -> bool {
-        let (object, receipts) = (&self.read.object, self.read.object.receipts());
-        self.ids.iter().any(|&id| receipts.of(id).is_some() || object.written_as(id).is_some())
+        let object = &self.read.object;
+        let receipts = object.receipts();
+        self.write_ids.iter().any(|&id| receipts.of(id).is_some() || object.written_as(id).is_some())
     }
 
-    /// What a retry finds is its own first attempt, or was written since. It must replace neither.
-    fn replaced(&self) -> CausalContext {
-        if self.has_earlier_attempt() { CausalContext::default() } else { self.read.object.seen().into_owned() }
+    /// The context with which the line is written, which decides what it replaces.
+    fn context_to_replace(&self) -> CausalContext {
+        // What a retry finds is either its own first attempt, or was written since. It must replace neither.
+        if self.has_earlier_attempt() {
+            return CausalContext::default();
+        }
+        self.read.object.seen().into_owned()
     }
 }
 
-/// The versions of a line.
-struct Line<'v> {
-    /// Those that were alive at `now_us`, each with its place in the line. That names its write, and must stay the same if another
-    /// version expires.
-    live: Vec<(usize, &'v Version)>,
-    /// The place of the expired version that has expired last.
-    longest_lived: usize,
-    name: Option<IdempotencyKey>,
+/// A line whose versions have been checked.
+struct SiblingsLine<'v> {
+    /// The versions that had not expired at `now_us`.
+    live: Vec<LiveVersion<'v>>,
+    /// Among the expired versions, the position of the one that expired last.
+    last_expired: usize,
+    /// The line's idempotency key, combined with the content of all its versions.
+    idempotency_key: Option<IdempotencyKey>,
     now_us: u64,
 }
 
-impl<'v> Line<'v> {
+struct LiveVersion<'v> {
+    /// The version's index in `siblings`, counting expired versions too. The id of its write is derived from this, and
+    /// must stay the same if another version expires before a retry.
+    position: usize,
+    version: &'v Version,
+}
+
+impl<'v> SiblingsLine<'v> {
     /// Checks all versions before anything is written.
-    fn check(state: &HttpState, asked: &ObjectRequest, versions: &'v [Version]) -> Result<Self, Problem> {
-        let count_max = usize::from(asked.bucket.max_siblings);
+    fn check(state: &HttpState, request: &ObjectRequest, versions: &'v [Version]) -> Result<Self, Problem> {
+        let count_max = usize::from(request.bucket.max_siblings);
         if versions.len() > count_max {
             let allowed = format!("1 to {count_max} versions (the bucket's max_siblings)");
             return Err(Problem::parameter("siblings", &format!("{} versions", versions.len()), allowed));
         }
-        let (now_us, mut name) = (state.service().wall_us(), asked.idempotency_key);
-        let (mut live, mut last_expired) = (Vec::new(), (0, 0));
-        for (place, version) in versions.iter().enumerate() {
-            let Content { value, metadata, expiry } = version.content(asked.value_bytes_max(state))?;
-            // One receipt answers for the whole line, so it must tell whether any version differs.
-            name = name.map(|name| name.with_detail(name.of(Some(&value), &metadata).fingerprint.get()));
+
+        let now_us = state.service().wall_us();
+        let mut idempotency_key = request.idempotency_key;
+        let mut live = Vec::new();
+        let mut last_expired = 0;
+        let mut last_expired_us = 0;
+
+        for (position, version) in versions.iter().enumerate() {
+            let Content { value, metadata, expiry } = version.content(request.value_bytes_max(state))?;
+
+            // One receipt stands for the whole line, so it must show whether any version of a retry differs.
+            if let Some(key) = idempotency_key {
+                let fingerprint = key.of(Some(&value), &metadata).fingerprint;
+                idempotency_key = Some(key.with_detail(fingerprint.get()));
+            }
+
             match expiry {
-                Expiry::At(at_us) if expiry.has_passed(now_us) => last_expired = last_expired.max((at_us, place)),
-                _ => live.push(expiry.expiration(None, now_us).map(|_| (place, version))?),
+                Expiry::At(at_us) if expiry.has_passed(now_us) => {
+                    if at_us >= last_expired_us {
+                        last_expired = position;
+                        last_expired_us = at_us;
+                    }
+                }
+                _ => {
+                    // Only checks the expiry time. `prepare_write` computes the TTL again.
+                    expiry.expiration(None, now_us)?;
+                    live.push(LiveVersion { position, version });
+                }
             }
         }
-        if live.len() > 1 && asked.bucket.is_linearizable() {
+
+        if live.len() > 1 && request.bucket.is_linearizable() {
             let allowed = "one version, because a linearizable bucket keeps no siblings";
             return Err(Problem::parameter("siblings", &format!("{} versions", live.len()), allowed));
         }
-        Ok(Self { live, longest_lived: last_expired.1, name, now_us })
+        Ok(Self { live, last_expired, idempotency_key, now_us })
     }
 
-    /// The write of one version. Gives `asked` the name and the TTL of that version.
-    async fn write<'a>(
+    /// Builds the write of the live version with this index, without sending it. Gives `request` the idempotency key
+    /// and the TTL of that version.
+    async fn prepare_write<'a>(
         &self,
         state: &HttpState,
-        asked: &'a mut ObjectRequest,
+        request: &'a mut ObjectRequest,
         index: usize,
     ) -> Result<Write<'a>, Problem> {
-        let (place, version) = &self.live[index];
-        let content = version.content(asked.value_bytes_max(state))?;
-        asked.idempotency_key = self.name.map(|name| name.of_line(*place));
-        asked.options.ttl = content.expiry.expiration(None, self.now_us)?;
-        Write::of_body(state, asked, put(asked, content), None).await
+        let LiveVersion { position, version } = self.live[index];
+        let content = version.content(request.value_bytes_max(state))?;
+
+        request.idempotency_key = self.idempotency_key.map(|key| key.of_line(position));
+        request.options.ttl = content.expiry.expiration(None, self.now_us)?;
+        Write::of_body(state, request, put(request, content), None).await
     }
 }
 
-fn put(asked: &ObjectRequest, Content { value, mut metadata, .. }: Content) -> Operation {
-    if asked.bucket.holds_documents() {
+/// The operation that stores one version.
+fn put(request: &ObjectRequest, Content { value, mut metadata, .. }: Content) -> Operation {
+    if request.bucket.holds_documents() {
         // The versions come from another kind of bucket. A document keeps only their JSON and their user metadata.
         metadata.content_encoding.clear();
     }

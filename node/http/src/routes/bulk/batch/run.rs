@@ -1,4 +1,17 @@
-//! Carries out several lines of a batch at a time, and sends their results in order.
+//! Runs the lines of a batch, several at a time, and sends their results in the order of the lines.
+//!
+//! Each line runs in a task of its own. It may start when three conditions hold:
+//!
+//! 1. No running line has the same key.
+//! 2. The node's memory budget has room for the stored value that the line will load.
+//! 3. Fewer than [`USUAL_LINES`] lines are running, or the line may be an *extra* one. Only *light* lines may, which
+//!    are plain overwrites that load no value of unknown size. [`width`] has the rules.
+//!
+//! While a condition fails, the scheduler waits for the oldest running line, sends its result, and checks again.
+//!
+//! A line can run more than once. If it was turned away while the batch had extra lines, it gets a *second turn* once
+//! those have ended. If a read finds a larger value than it has memory for, it runs again when it is the oldest line,
+//! because only that line may wait for memory.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -16,57 +29,68 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::BatchRequest;
-use super::line::{self, ObjectName, Parsed};
+use super::line::{self, LineResult, ObjectName, Parsed};
 use super::memory::{LineMemory, ValueSize};
-use super::names::{LineName, Names};
+use super::names::{LineIdempotency, LineKeys};
 use super::width::{self, Ending, Rows, USUAL_LINES, Weight, Width};
 use crate::admission::spare_room::Room;
-use crate::problem::{Kind, Problem};
+use crate::problem::Kind;
 use crate::routes::bulk::stream::{BodySender, Stopped};
 use crate::state::HttpState;
 use crate::telemetry::metrics::Operation;
 use crate::telemetry::request_timing::RequestTiming;
 use crate::telemetry::slow;
 
-/// Results are sent once they have this many bytes, or when the next one is not ready.
+/// Results are sent once they add up to this many bytes, or when the next one is not ready.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// A line in progress.
+/// A line that has started, and whose result has not been sent.
 struct RunningLine {
     index: usize,
-    /// Bucket and key, or `None` if the line could not be parsed.
+    /// The bucket and the key, or `None` if the line could not be parsed.
     name: Option<ObjectName>,
-    line_name: LineName,
+    idempotency: LineIdempotency,
+    /// The line's share of [`Scheduler::running_bytes`].
     value_bytes: usize,
-    answer: JoinHandle<Answer>,
+    task: JoinHandle<TaskOutcome>,
 }
 
-/// The status and the result of a line, or what to reserve for another attempt if it had too little memory.
-type Answer = Result<(u16, Bytes), ValueSize>;
+/// How the task of a line has ended.
+enum TaskOutcome {
+    Finished {
+        status: u16,
+        text: Bytes,
+    },
+    /// The line had too little memory. It must run again, with memory for a value of this size.
+    NeedsMemory(ValueSize),
+}
 
-struct Run {
+/// Starts the lines of one batch, and collects their results.
+struct Scheduler {
     batch: Arc<BatchRequest>,
     state: Arc<HttpState>,
     pieces: BodySender,
-    names: Names,
+    idempotency_keys: LineKeys,
+    /// The oldest line is at the front.
     running: VecDeque<RunningLine>,
     running_names: HashSet<ObjectName>,
     /// The expected size of the values of the running lines.
     running_bytes: usize,
-    /// The size of the largest recent result, which stands for reads of unknown size.
+    /// The size of the largest recent result. It is the estimate for a read whose value has an unknown size.
     recent_bytes: Option<usize>,
-    /// The last known size of a stored value, which does so for writes.
+    /// The last known size of a stored value. It is the estimate for a write whose old value has an unknown size.
     measured_bytes: usize,
     /// Whether the last line got a 429. The next one then does not wait for memory, or a batch could wait for hours.
     was_refused: bool,
     width: Arc<Width>,
+    /// Results that have not been sent yet.
     out: Vec<u8>,
 }
 
-/// Stops when the client is gone, but completes lines that have begun.
+/// Runs a batch to its end. If the client disconnects, no more lines start, but those that have started complete.
 pub(super) async fn run(batch: Arc<BatchRequest>, state: Arc<HttpState>, pieces: BodySender) {
-    let run = Run {
-        names: Names::new(batch.idempotency),
+    let scheduler = Scheduler {
+        idempotency_keys: LineKeys::new(batch.idempotency),
         width: Arc::new(Width::new(line_timeout(&state))),
         batch,
         state,
@@ -79,39 +103,47 @@ pub(super) async fn run(batch: Arc<BatchRequest>, state: Arc<HttpState>, pieces:
         was_refused: false,
         out: Vec::new(),
     };
+
     // An error means that the client is gone.
-    drop(run.all_lines().await);
+    drop(scheduler.run_all_lines().await);
 }
 
 fn line_timeout(state: &HttpState) -> Duration {
     Duration::from_millis(state.limits().timeout_default_ms)
 }
 
+/// Parses a line, on another thread if it is large.
 async fn parse(batch: &BatchRequest, index: usize) -> Parsed {
     let text = batch.lines[index].clone();
     aside(text.len(), move || Line::parse(&text)).await
 }
 
-impl Run {
-    async fn all_lines(mut self) -> Result<(), Stopped> {
+impl Scheduler {
+    async fn run_all_lines(mut self) -> Result<(), Stopped> {
         for index in 0..self.batch.lines.len() {
             let line = parse(&self.batch, index).await;
             let name = line::name(&line);
             let (weight, memory) = self.wait_for_turn(index, &line, name.as_ref()).await?;
+
             let value_bytes = memory.size.expected();
-            let line_name = self.names.next(index, &line, self.state.view().ok().map(|view| view.cluster_version()));
-            let answer = self.begin(index, line, line_name, weight, memory);
+            let cluster_version = self.state.view().ok().map(|view| view.cluster_version());
+            let idempotency = self.idempotency_keys.next(index, &line, cluster_version);
+            let task = self.spawn_line(index, line, idempotency, weight, memory);
+
             self.running_bytes += value_bytes;
-            self.running_names.extend(name.clone());
-            self.running.push_back(RunningLine { index, name, line_name, value_bytes, answer });
+            if let Some(name) = &name {
+                self.running_names.insert(name.clone());
+            }
+            self.running.push_back(RunningLine { index, name, idempotency, value_bytes, task });
         }
+
         while !self.running.is_empty() {
             self.send_next_result().await?;
         }
         self.flush().await
     }
 
-    /// Sends the results of earlier lines until this one may begin.
+    /// Sends the results of earlier lines until this one may start.
     async fn wait_for_turn(
         &mut self,
         index: usize,
@@ -122,16 +154,22 @@ impl Run {
         while name.is_some_and(|name| self.running_names.contains(name)) {
             self.send_next_result().await?;
         }
+
+        // The order prevents a deadlock. A line that held spare room for an extra line while it waited for memory would
+        // wait for earlier lines, whose second turns wait until all spare room is free.
         let is_light = width::is_light(&self.state, &self.batch, line);
-        // Memory comes first: a line with spare room must not wait for earlier ones, whose second turns wait for that room.
         let memory = self.wait_for_memory(index, line, is_light).await?;
-        Ok((self.wait_for_width(index, is_light).await?, memory))
+        let weight = self.wait_for_width(index, is_light).await?;
+        Ok((weight, memory))
     }
 
+    /// Sends the results of earlier lines until fewer than [`USUAL_LINES`] are running, or this line may be an extra
+    /// one.
     async fn wait_for_width(&mut self, index: usize, is_light: bool) -> Result<Weight, Stopped> {
         if is_light && let Some(room) = self.room_by_chance(index) {
             return Ok(Weight::Extra(room));
         }
+
         while self.running.len() >= USUAL_LINES {
             if is_light
                 && self.width.allows_extra(self.running.len())
@@ -146,139 +184,177 @@ impl Run {
 
     /// Sends the results of earlier lines until there is memory for this one, or it is the oldest.
     async fn wait_for_memory(&mut self, index: usize, line: &Parsed, is_light: bool) -> Result<LineMemory, Stopped> {
-        let known = self.value_size(index, line, is_light).await;
+        let known_size = self.value_size(index, line, is_light).await;
+
         loop {
             let budget = &self.state.shared.budget;
             let estimate = self.recent_bytes.unwrap_or(budget.unknown_value_bytes());
-            let size = known.unwrap_or(ValueSize::Estimated(estimate));
+            let size = known_size.unwrap_or(ValueSize::Estimated(estimate));
+
             if self.running.is_empty() {
-                return Ok(self.memory_of_oldest(size));
+                return Ok(self.memory_for_oldest(size));
             }
-            if self.running_bytes + size.expected() <= budget.window()
-                && let Some(memory) = LineMemory::of_further(&self.state, &self.batch.client, size)
-            {
+
+            let fits_window = self.running_bytes + size.expected() <= budget.window();
+            if fits_window && let Some(memory) = LineMemory::try_reserve(&self.state, &self.batch.client, size) {
                 return Ok(memory);
             }
+
             self.send_next_result().await?;
         }
     }
 
-    fn memory_of_oldest(&self, size: ValueSize) -> LineMemory {
-        let patience = if self.was_refused { Duration::ZERO } else { line_timeout(&self.state) };
-        LineMemory::of_oldest(&self.state, &self.batch.client, size, patience)
+    fn memory_for_oldest(&self, size: ValueSize) -> LineMemory {
+        let wait_max = if self.was_refused { Duration::ZERO } else { line_timeout(&self.state) };
+        LineMemory::for_oldest(&self.state, &self.batch.client, size, wait_max)
     }
 
     /// The size of the stored value that a line loads. `None` for a read of unknown size.
     async fn value_size(&mut self, index: usize, line: &Parsed, is_light: bool) -> Option<ValueSize> {
-        let nothing = Some(ValueSize::Known(0));
-        let Ok(Some(line)) = line else { return nothing };
+        const LOADS_NOTHING: Option<ValueSize> = Some(ValueSize::Known(0));
+        let Ok(Some(line)) = line else { return LOADS_NOTHING };
+
+        // A light line reads its key only if the batch has an `Idempotency-Key`.
         if is_light && self.batch.idempotency.is_none() {
-            return nothing;
+            return LOADS_NOTHING;
         }
-        let Ok(key) = Key::new(&line.bucket, &line.key) else { return nothing };
+
+        let Ok(key) = Key::new(&line.bucket, &line.key) else { return LOADS_NOTHING };
         if let Some(siblings) = self.state.expected_siblings(&key) {
             return Some(ValueSize::Siblings(siblings));
         }
 
-        // If each line waited for the disk here, they would no longer run at the same time.
-        let measured = match index.is_multiple_of(USUAL_LINES) {
-            true => self.state.service().measure(&key).await,
-            false => self.state.service().stored_bytes(&key),
+        // Only a sample of the lines look on disk. If each waited for the disk here, they would no longer run at the
+        // same time.
+        let measured = if index.is_multiple_of(USUAL_LINES) {
+            self.state.service().measure(&key).await
+        } else {
+            self.state.service().stored_bytes(&key)
         };
-        self.measured_bytes = measured.unwrap_or(self.measured_bytes);
+        if let Some(bytes) = measured {
+            self.measured_bytes = bytes;
+        }
+
         if line.is_read() { measured.map(ValueSize::Known) } else { Some(ValueSize::Known(self.measured_bytes)) }
     }
 
-    /// The batches of simulated clients are too short to have extra lines. So in a simulation, half of the light lines count as such.
+    /// In a simulation, makes half of the light lines extra ones. The batches of simulated clients are too short to
+    /// have extra lines otherwise.
     fn room_by_chance(&self, index: usize) -> Option<Room> {
         if !rondo_simulation::is_running() || rondo_simulation::random()?.is_multiple_of(2) {
             return None;
         }
+
         reached("extra lines");
         self.state.spare_room(self.batch.lines[index].len())
     }
 
-    /// The result of a read is dropped if it is larger than expected, and the budget has no room for it.
-    fn begin(
+    /// Starts the task that runs a line, including its second turn if it gets one.
+    fn spawn_line(
         &self,
         index: usize,
         line: Parsed,
-        line_name: LineName,
+        idempotency: LineIdempotency,
         weight: Weight,
         memory: LineMemory,
-    ) -> JoinHandle<Answer> {
-        let (state, batch) = (self.state.clone(), self.batch.clone());
-        let (width, begun) = (self.width.clone(), self.width.begin(weight));
+    ) -> JoinHandle<TaskOutcome> {
+        let state = self.state.clone();
+        let batch = self.batch.clone();
+        let width = self.width.clone();
+        let started = self.width.begin(weight);
+
         rondo_host::spawn(async move {
             let BatchRequest { request_id, trace, .. } = &*batch;
-            let (name, operation, began) = (line::name(&line), line::metric(&line), Instant::now());
+            let name = line::name(&line);
+            let operation = line::metric(&line);
+            let began = Instant::now();
             let mut timing = RequestTiming::of(trace.clone());
-            let disk_jobs = state.service().disk_jobs_total();
-            let failed = |problem: Problem| Ok((line::failed(name.as_ref(), problem, request_id), Ending::Failed));
+            let disk_jobs_before = state.service().disk_jobs_total();
+
+            let failed = |problem| Ok(LineResult::failed(name.as_ref(), problem, request_id, Ending::Failed));
             let panicked = |panicked: Panicked| failed(panicked.into());
             let siblings = memory.size.siblings();
-            let first = async {
-                match memory.granted().await {
-                    Ok(()) => line::answer(&state, &batch, line, line_name, &begun.weight, siblings, &mut timing).await,
-                    Err(refused) => failed(refused.outcome(Outcome::NotApplied)),
+
+            let first_turn = async {
+                if let Err(refused) = memory.wait_until_granted().await {
+                    return failed(refused.outcome(Outcome::NotApplied));
                 }
+                line::run(&state, &batch, line, idempotency, &started.weight, siblings, &mut timing).await
             };
-            let mut answered = contained(request_id, first).await.unwrap_or_else(panicked);
-            let ending = answered.as_ref().map_or(Ending::Failed, |(_, ending)| *ending);
-            let rows = if state.service().disk_jobs_total() == disk_jobs { Rows::InMemory } else { Rows::OnDisk };
-            if width.end(begun, ending, rows, began.elapsed()) {
+            let mut result = contained(request_id, first_turn).await.unwrap_or_else(panicked);
+
+            let ending = result.as_ref().map_or(Ending::Failed, |result| result.ending);
+            let has_read_disk = state.service().disk_jobs_total() != disk_jobs_before;
+            let rows = if has_read_disk { Rows::OnDisk } else { Rows::InMemory };
+            let gets_second_turn = width.end(started, ending, rows, began.elapsed());
+
+            if gets_second_turn {
                 reached("second turns of lines");
                 let _turn = width.second_turn(&state.shared.spare_room).await;
                 let line = parse(&batch, index).await;
+
                 // Boxed, so that the future of every other line stays small.
-                let second =
-                    Box::pin(line::answer(&state, &batch, line, line_name, &Weight::Light, siblings, &mut timing));
-                answered = contained(request_id, second).await.unwrap_or_else(panicked);
+                let second_turn =
+                    Box::pin(line::run(&state, &batch, line, idempotency, &Weight::Light, siblings, &mut timing));
+                result = contained(request_id, second_turn).await.unwrap_or_else(panicked);
             }
-            let ((status, text), _) = answered.map_err(ValueSize::Siblings)?;
-            // The line is read again, and counted then. The result of a write must arrive in any case.
+
+            let LineResult { status, text, .. } = match result {
+                Ok(result) => result,
+                Err(larger_siblings) => return TaskOutcome::NeedsMemory(ValueSize::Siblings(larger_siblings)),
+            };
+
+            // The result of a read is dropped if there is no memory for it. The line then runs again, and is counted
+            // in the metrics then. The result of a write must reach the client in any case.
             if operation == Operation::Get && !memory.may_keep(text.len()) {
-                return Err(ValueSize::Known(text.len()));
+                return TaskOutcome::NeedsMemory(ValueSize::Known(text.len()));
             }
+
             let took = began.elapsed();
             state.shard.record_line(operation, status, took);
             slow::log(&state, request_id, operation, status, took, &timing);
-            Ok((status, memory.keep(text)))
+            TaskOutcome::Finished { status, text: memory.keep(text) }
         })
     }
 
     /// Waits for the oldest line's result and appends it to the output.
     async fn send_next_result(&mut self) -> Result<(), Stopped> {
-        let Some(RunningLine { index, name, line_name, value_bytes, mut answer }) = self.running.pop_front() else {
+        let Some(RunningLine { index, name, idempotency, value_bytes, mut task }) = self.running.pop_front() else {
             return Ok(());
         };
-        if self.out.len() >= PIECE_BYTES || !answer.is_finished() {
+        if self.out.len() >= PIECE_BYTES || !task.is_finished() {
             self.flush().await?;
         }
+
         let (status, text) = loop {
-            match answer.await.expect("a line is contained and not cancelled") {
-                Ok(answered) => break answered,
-                // It waits for no other line any more.
-                Err(size) => {
+            match task.await.expect("a line is contained and not cancelled") {
+                TaskOutcome::Finished { status, text } => break (status, text),
+                // The line is now the oldest, so it may wait for the memory that it needs.
+                TaskOutcome::NeedsMemory(size) => {
                     let line = parse(&self.batch, index).await;
-                    let memory = self.memory_of_oldest(size);
-                    answer = self.begin(index, line, line_name, Weight::Heavy, memory);
+                    let memory = self.memory_for_oldest(size);
+                    task = self.spawn_line(index, line, idempotency, Weight::Heavy, memory);
                 }
             }
         };
+
         if let Some(name) = name {
             self.running_names.remove(&name);
-            if status == Kind::IdempotencyKeyReused.parts().0 {
-                self.names.note_reuse(&name);
+            if status == Kind::IdempotencyKeyReused.status() {
+                self.idempotency_keys.note_reuse(&name);
             }
         }
         self.running_bytes -= value_bytes;
-        self.recent_bytes = Some(text.len().max(self.recent_bytes.unwrap_or(0) / 8 * 7));
         self.was_refused = status == StatusCode::TOO_MANY_REQUESTS;
+
+        // The estimate rises at once after a large result, and falls by an eighth with each smaller one.
+        let decayed_bytes = self.recent_bytes.unwrap_or(0) / 8 * 7;
+        self.recent_bytes = Some(text.len().max(decayed_bytes));
+
         if text.len() < PIECE_BYTES {
             self.out.extend_from_slice(&text);
         } else {
-            // A large result counts in the budget until it is sent. A copy would not.
+            // A large result counts in the budget until it is sent. A copy in `out` would not.
             self.flush().await?;
             self.pieces.send(text).await.map_err(|_| Stopped::Gone)?;
         }
@@ -290,6 +366,8 @@ impl Run {
         if self.out.is_empty() {
             return Ok(());
         }
-        self.pieces.send(std::mem::take(&mut self.out).into()).await.map_err(|_| Stopped::Gone)
+
+        let piece = std::mem::take(&mut self.out);
+        self.pieces.send(piece.into()).await.map_err(|_| Stopped::Gone)
     }
 }

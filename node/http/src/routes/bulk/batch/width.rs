@@ -1,7 +1,15 @@
-//! How many lines of a batch may be in progress.
+//! Decides how many lines of a batch may run at the same time: the batch's *width*.
 //!
-//! Writes that are in progress together share their syncs. So a batch goes beyond [`USUAL_LINES`] while its lines are
-//! [light](is_light), are answered quickly, and find [spare room](crate::admission::spare_room).
+//! Any batch may run [`USUAL_LINES`] lines. But concurrent writes share their disk syncs, so a bulk load gains from
+//! running many more. The batch's scheduler therefore starts *extra* lines while all of these hold:
+//!
+//! - All running lines are [*light*](is_light): plain overwrites, whose cost is known. Any other line is *heavy*.
+//! - Lines finish quickly enough that more of them would still finish well within their timeout.
+//! - The node has [spare room](crate::admission::spare_room), a separate allowance that takes nothing from other
+//!   clients.
+//!
+//! If a light line is turned away once there have been extra lines, those may be the cause. The line then runs again,
+//! in a *second turn*, and the batch starts no more extra lines.
 
 use std::time::Duration;
 
@@ -16,18 +24,19 @@ use crate::admission::spare_room::{Room, SpareRoom};
 use crate::routes::kv::write::has_frugal_reads;
 use crate::state::HttpState;
 
-/// This many lines of any kind may be in progress.
+/// This many lines of any kind may run at the same time.
 pub(super) const USUAL_LINES: usize = 32;
-/// Maximum number of light lines in progress. One exchange with a replica takes them all.
+/// The maximum number of light lines that run at the same time. They all fit into one exchange with a replica.
 const LIGHT_LINES_MAX: usize = 512;
-/// The lines in progress are the work of this time at most.
+/// Extra lines start only if all running lines are expected to finish within this time.
 const WORK_MAX: Duration = Duration::from_secs(1);
-/// They are also this many times less than the work of their timeout.
+/// They must also be expected to finish within their timeout divided by this factor.
 const TIMEOUT_FACTOR: u32 = 4;
-/// [`WORK_MAX`] while the node reads its disk. It refuses a job that has waited twice as long, also that of another client.
+/// Replaces [`WORK_MAX`] while the node reads from its disk. The node refuses any disk job that has waited twice this
+/// long, including the jobs of other clients.
 const DISK_WORK_MAX: Duration = Duration::from_millis(100);
 
-/// How a line counts.
+/// How a line counts towards the width.
 #[derive(Debug)]
 pub(super) enum Weight {
     Heavy,
@@ -40,115 +49,136 @@ pub(super) enum Weight {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ending {
     Done,
-    /// It has written nothing, perhaps because a queue was full, or because the old value is large.
+    /// It was refused and has written nothing, perhaps because a queue was full, or because the old value is large.
     TurnedAway,
+    /// It failed in another way, and may have been stored.
     Failed,
 }
 
-/// Where the node has found the rows that it needed while a line was in progress.
+/// Where the node found the rows that it needed, for any request, while a line was running.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Rows {
     InMemory,
     OnDisk,
 }
 
-/// Whether the size of a line tells what it costs. Reads, deletes, conditions, documents, registers and writes that leave siblings
-/// all load values of unknown size. A write with an `Idempotency-Key` reads a quorum first, but as an extra line it is turned away if
-/// that takes much memory. A limit on the rate would refuse lines that pass at the usual pace.
+/// Whether a line is light, which means that its own size tells what it costs.
 pub(super) fn is_light(state: &HttpState, batch: &BatchRequest, line: &Parsed) -> bool {
     let Ok(Some(line)) = line else { return false };
-    let holds_little = line.is_blind_put() && (batch.idempotency.is_none() || has_frugal_reads(state));
-    let is_paced = batch.client.sender().is_some_and(|sender| has_rate(&sender.grant.limits));
-    holds_little && !is_paced && takes_light_lines(&state.service().bucket(&line.bucket))
+
+    // Reads, deletes and conditional writes load values of unknown size.
+    if !line.is_blind_put() {
+        return false;
+    }
+
+    // A write with an `Idempotency-Key` reads a quorum first. That is harmless only if all replicas turn an extra line
+    // away when its read would take much memory.
+    if batch.idempotency.is_some() && !has_frugal_reads(state) {
+        return false;
+    }
+
+    // A rate limit would refuse lines that pass at the usual width.
+    if batch.client.sender().is_some_and(|sender| has_rate_limit(&sender.grant.limits)) {
+        return false;
+    }
+
+    takes_light_lines(&state.service().bucket(&line.bucket))
 }
 
+/// Whether a blind put to this bucket is light. Writes that leave siblings, and writes to documents or registers, load
+/// values of unknown size.
 fn takes_light_lines(bucket: &Bucket) -> bool {
     let only_overwrites =
         bucket.blind_put == BlindPut::Overwrite && !bucket.holds_documents() && !bucket.is_linearizable();
-    only_overwrites && !has_rate(&bucket.limits)
+    only_overwrites && !has_rate_limit(&bucket.limits)
 }
 
-fn has_rate(limits: &TrafficLimits) -> bool {
+fn has_rate_limit(limits: &TrafficLimits) -> bool {
     limits.requests_per_second.is_some() || limits.bytes_per_second.is_some()
 }
 
-/// What the lines of one batch have shown so far.
+/// Adapts the width of one batch to how its lines have fared so far.
 #[derive(Debug)]
 pub(super) struct Width {
-    state: Mutex<State>,
+    state: Mutex<WidthState>,
+    /// The time within which all running lines should finish.
     work_max: Duration,
+    /// Limits the lines in their second turn to the usual number.
     second_turns: Semaphore,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct WidthState {
     phase: Phase,
-    /// The lines in progress.
-    light: usize,
-    heavy: usize,
-    /// How many lines can be answered in time, by the latest answer.
+    light_running: usize,
+    heavy_running: usize,
+    /// How many lines can finish in time, as estimated from the light line that ended last.
     lines_max: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
+    /// There have been no extra lines yet.
     #[default]
     Usual,
     /// There have been extra lines.
     Widened,
-    /// A line was refused after that, so there are no further ones.
+    /// A line was turned away after the batch had widened, so no more extra lines start.
     Narrowed,
 }
 
-/// A line in progress.
+/// A running line. [`Width::begin`] returns it, and [`Width::end`] takes it back.
 #[derive(Debug)]
-pub(super) struct Begun {
+pub(super) struct StartedLine {
     pub(super) weight: Weight,
-    /// The light lines that were in progress at its beginning, with itself.
-    place: usize,
+    /// The number of light lines that were running when it started, including itself.
+    light_at_start: usize,
 }
 
 impl Width {
-    /// `timeout` is that of each line.
+    /// `timeout` is the timeout of each line.
     pub(super) fn new(timeout: Duration) -> Self {
         let work_max = WORK_MAX.min(timeout / TIMEOUT_FACTOR);
         Self { state: Mutex::default(), work_max, second_turns: Semaphore::new(USUAL_LINES) }
     }
 
-    /// Whether an extra line may join this many whose results are not sent yet.
+    /// Whether an extra line may start. `running` is the number of started lines whose results have not been sent.
     pub(super) fn allows_extra(&self, running: usize) -> bool {
         let state = self.state.lock();
-        state.phase != Phase::Narrowed && state.heavy == 0 && running < state.lines_max
+        state.phase != Phase::Narrowed && state.heavy_running == 0 && running < state.lines_max
     }
 
-    pub(super) fn begin(&self, weight: Weight) -> Begun {
+    /// Records that a line starts.
+    pub(super) fn begin(&self, weight: Weight) -> StartedLine {
         let mut state = self.state.lock();
         match weight {
-            Weight::Heavy => state.heavy += 1,
-            Weight::Light | Weight::Extra(_) => state.light += 1,
+            Weight::Heavy => state.heavy_running += 1,
+            Weight::Light | Weight::Extra(_) => state.light_running += 1,
         }
+
         if matches!(weight, Weight::Extra(_)) && state.phase == Phase::Usual {
             state.phase = Phase::Widened;
         }
-        Begun { weight, place: state.light }
+        StartedLine { weight, light_at_start: state.light_running }
     }
 
-    /// Learns from an answer. Returns whether the line gets a [second turn](Self::second_turn), because it may have been
-    /// refused for being an extra line, or by a queue that those have filled.
-    pub(super) fn end(&self, Begun { weight, place }: Begun, ending: Ending, rows: Rows, took: Duration) -> bool {
+    /// Records that a line has ended, and adapts the width. Returns whether the line gets a
+    /// [second turn](Self::second_turn).
+    pub(super) fn end(&self, line: StartedLine, ending: Ending, rows: Rows, took: Duration) -> bool {
         let mut state = self.state.lock();
-        if matches!(weight, Weight::Heavy) {
-            state.heavy -= 1;
+        if matches!(line.weight, Weight::Heavy) {
+            state.heavy_running -= 1;
             return false;
         }
-        state.light -= 1;
-        let work_max = match rows {
-            Rows::InMemory => self.work_max,
-            Rows::OnDisk => self.work_max.min(DISK_WORK_MAX),
+        state.light_running -= 1;
+
+        state.lines_max = match ending {
+            Ending::Done => self.lines_in_time(line.light_at_start, took, rows),
+            // The duration of a failure says nothing about the duration of a write.
+            Ending::TurnedAway | Ending::Failed => 0,
         };
-        // At worst, the time grows in proportion to the lines. That of a failure says nothing about a write.
-        let in_time = place as u128 * work_max.as_micros() / took.as_micros().max(1);
-        state.lines_max = if ending == Ending::Done { in_time.min(LIGHT_LINES_MAX as u128) as usize } else { 0 };
+
+        // The line may have been turned away for being an extra line, or by a queue that extra lines have filled.
         let is_crowded_out = ending == Ending::TurnedAway && state.phase != Phase::Usual;
         if is_crowded_out {
             state.phase = Phase::Narrowed;
@@ -156,7 +186,19 @@ impl Width {
         is_crowded_out
     }
 
-    /// Waits until the node has no extra lines, and this line is one of the usual number.
+    /// How many lines can finish in time, if one of `lines` concurrent lines took this long. Assumes the worst case, in
+    /// which the time grows in proportion to the number of lines.
+    fn lines_in_time(&self, lines: usize, took: Duration, rows: Rows) -> usize {
+        let work_max = match rows {
+            Rows::InMemory => self.work_max,
+            Rows::OnDisk => self.work_max.min(DISK_WORK_MAX),
+        };
+
+        let in_time = lines as u128 * work_max.as_micros() / took.as_micros().max(1);
+        in_time.min(LIGHT_LINES_MAX as u128) as usize
+    }
+
+    /// Waits until a line may run again: at most [`USUAL_LINES`] do so at a time, once the node has no extra lines.
     pub(super) async fn second_turn(&self, spare_room: &SpareRoom) -> SemaphorePermit<'_> {
         let turn = self.second_turns.acquire().await.expect("invariant: the semaphore is never closed");
         spare_room.emptied().await;

@@ -1,48 +1,81 @@
-//! A line with `siblings` before cluster version 9, where a write has only one version. The line can fail after some of them.
+//! Stores the versions of a batch line with `siblings` in separate writes.
+//!
+//! This is the fallback before cluster version 9, where a write can carry only one version. It is not atomic: the line
+//! can fail after some of its versions are stored.
 
 use rondo_coordinator::Outcome;
 use rondo_storage::versions::{CausalContext, Citations, Conflict, Dot};
 
-use super::{Found, Line, Stored};
+use super::{ExistingObject, SiblingsLine, StoredVersions};
 use crate::problem::Problem;
 use crate::routes::kv::objects::ObjectRequest;
 use crate::routes::kv::write::{answer_citations, carry_out};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
-/// The first version is written with the context of the read, so it replaces what the key had.
+/// Writes the live versions of the line in order. The first one is written with the context of `existing`, so it
+/// replaces what the key held.
 pub(super) async fn write(
     state: &HttpState,
-    asked: &mut ObjectRequest,
-    line: &Line<'_>,
-    found: &Found,
+    request: &mut ObjectRequest,
+    line: &SiblingsLine<'_>,
+    existing: &ExistingObject,
     timing: &mut RequestTiming,
-) -> Result<Stored, Problem> {
-    let (object, receipts) = (&found.read.object, found.read.object.receipts());
-    let (is_repeated, mut replaced) = (found.has_earlier_attempt(), found.replaced());
-    let own: Vec<Dot> = found.ids.iter().filter_map(|&id| Some(receipts.of(id)?.dot)).collect();
-    let is_last = is_repeated && object.siblings.iter().all(|version| own.contains(&version.dot));
-    let mut context = if is_last { object.seen().into_owned() } else { CausalContext::default() };
-    let (mut dots, mut citations) = (Vec::new(), Citations::default());
+) -> Result<StoredVersions, Problem> {
+    let old_object = &existing.read.object;
+    let has_idempotency_key = line.idempotency_key.is_some();
+    let is_retry = existing.has_earlier_attempt();
+    let mut write_context = existing.context_to_replace();
+
+    // These three collect the line's result.
+    let mut context = initial_result_context(existing, is_retry);
+    let mut dots = Vec::new();
+    let mut citations = Citations::default();
+
     for index in 0..line.live.len() {
-        asked.context = Some(replaced.clone());
-        // The versions before this one are stored already.
-        let partly = |problem: Problem| if index > 0 { problem.outcome(Outcome::Unknown) } else { problem };
-        let write = line.write(state, asked, index).await.map_err(partly)?;
-        let mut written = carry_out(state, write, timing).await.map_err(partly)?.answer;
-        // A replica may have recognised an attempt that the read has missed. Then this write has replaced nothing that was found.
-        if line.name.is_some() && !is_repeated && !asked.can_edit() {
-            object.siblings.iter().for_each(|version| object.withhold(version.dot, &mut written.context));
+        // After the first version, a failure cannot claim that nothing was written.
+        let with_outcome = |problem: Problem| if index > 0 { problem.outcome(Outcome::Unknown) } else { problem };
+
+        request.context = Some(write_context.clone());
+        let write = line.prepare_write(state, request, index).await.map_err(with_outcome)?;
+        let mut written = carry_out(state, write, timing).await.map_err(with_outcome)?.answer;
+
+        // A replica may have recognised an earlier attempt that the read missed. This write has then replaced nothing
+        // that the read found, so the client's context must not cover those versions.
+        let may_be_unnoticed_retry = has_idempotency_key && !is_retry;
+        if may_be_unnoticed_retry && !request.can_edit() {
+            for version in &old_object.siblings {
+                old_object.withhold(version.dot, &mut written.context);
+            }
         }
-        if line.name.is_some() || asked.bucket.holds_documents() {
-            replaced = CausalContext::default();
+
+        if has_idempotency_key || request.bucket.holds_documents() {
+            write_context = CausalContext::default();
         }
-        if asked.bucket.conflict != Conflict::Siblings {
+
+        // Unless the bucket shows siblings, readers see only the last version.
+        if request.bucket.conflict != Conflict::Siblings {
             dots.clear();
         }
         dots.push(written.dot);
         context.join(&written.context);
-        citations = answer_citations(state, asked, &written).with(&citations.0);
+        citations = answer_citations(state, request, &written).with(&citations.0);
     }
-    Ok(Stored { dots, context, citations, is_replayed: false })
+
+    Ok(StoredVersions { dots, context, citations, is_replayed: false })
+}
+
+/// The context of the line's result, before the contexts of its writes are added. It covers what the read found only
+/// if the line is a retry, and the key holds nothing but the versions of its earlier attempt.
+fn initial_result_context(existing: &ExistingObject, is_retry: bool) -> CausalContext {
+    let object = &existing.read.object;
+    let receipts = object.receipts();
+    let own_dots: Vec<Dot> =
+        existing.write_ids.iter().filter_map(|&id| receipts.of(id)).map(|receipt| receipt.dot).collect();
+
+    if is_retry && object.siblings.iter().all(|version| own_dots.contains(&version.dot)) {
+        object.seen().into_owned()
+    } else {
+        CausalContext::default()
+    }
 }
