@@ -1,4 +1,9 @@
-//! `POST /v1/transaction`: lines on keys of linearizable buckets, of which all take effect or none.
+//! `POST /v1/transaction`: operations on keys of linearizable buckets, of which either all take effect or none.
+//!
+//! The body has the format of a batch: each operation is a JSON object, called a *line*. A transaction either only
+//! reads, or writes and checks conditions. The protocol is in `coordinator/src/transaction.rs`. This file checks all
+//! lines (`line`), takes the transaction through the node's limits (`admission`), and renders one result for each line.
+//! If any line fails, the response is a single problem instead (`failure`).
 
 mod admission;
 mod failure;
@@ -35,112 +40,150 @@ use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 use crate::telemetry::request_id::IdempotencyKey;
 use crate::telemetry::request_timing::RequestTiming;
-use line::{CheckedLine, Shared};
+use line::{CheckedLine, CommonOptions};
 
 const PARAMS: SupportedParams = SupportedParams { values: &["timeout"], flags: &[] };
-/// Tells the name of a transaction from those of single writes. Receipts on disk depend on it.
+/// Distinguishes a transaction from a single write with the same `Idempotency-Key`. Receipts on disk depend on this
+/// number.
 const KIND_OF_WRITE: u8 = 4;
 
+// The limits of the public API must equal those that the protocol enforces.
 const _: () = assert!(LINES_MAX == protocol::LINES_MAX && VALUE_BYTES_MAX == protocol::VALUE_BYTES_MAX);
 const _: () = assert!(READ_BYTES_MAX == protocol::READ_BYTES_MAX);
 
-/// A transaction that has passed all checks and limits. Nothing of it is begun.
+/// A transaction that has passed all checks and rate limits, and has not begun.
 struct Transaction {
-    /// At least one.
+    /// There is at least one line.
     lines: Vec<CheckedLine>,
     request: TransactionRequest,
     framing: Framing,
-    _held: Permit,
+    /// Counts the body among the node's uploads.
+    _upload: Permit,
 }
 
+/// Handles a transaction.
 pub(crate) async fn answer(mut call: Call<'_>) -> HandlerResult {
-    let read = Transaction::read(&mut call).await;
-    let Transaction { mut lines, request, framing, _held } =
-        read.map_err(|problem| problem.outcome(Outcome::NotApplied))?;
+    let checked = Transaction::read(&mut call).await;
+    let Transaction { mut lines, request, framing, _upload } =
+        checked.map_err(|problem| problem.outcome(Outcome::NotApplied))?;
     let Call { state, parts, id, timing, .. } = call;
+
     let began = state.service().now();
-    let memory = Arc::new(state.reservation(&lines[0].asked.client));
-    let answer = carry_out(state, &mut lines, request, memory.clone(), timing).await;
+    let memory = Arc::new(state.reservation(&lines[0].request.client));
+    let result = carry_out(state, &mut lines, request, memory.clone(), timing).await;
     timing.quorum = Some(state.service().now().saturating_sub(began));
-    let body = Results::new(framing);
-    let content_type = body.content_type();
-    let is_replayed = matches!(answer, Ok(TransactionAnswer::Replayed(_)));
-    let body = match answer? {
-        TransactionAnswer::Written(answers) | TransactionAnswer::Replayed(answers) => {
-            written(&lines, answers, body).await.into()
+    let committed = result?;
+
+    let results = Results::new(framing);
+    let content_type = results.content_type();
+    let is_replayed = matches!(committed, TransactionAnswer::Replayed(_));
+    let body = match committed {
+        TransactionAnswer::Written(writes) | TransactionAnswer::Replayed(writes) => {
+            render_writes(&lines, writes, results).await.into()
         }
-        TransactionAnswer::Read { reads, now_us } => budget::until_sent(
-            memory,
-            values(state, &lines, reads, now_us, id, AbsentETag::of(state, &parts.headers), body).await,
-        ),
+        TransactionAnswer::Read { reads, now_us } => {
+            let absent_etag = AbsentETag::of(state, &parts.headers);
+            let body = render_reads(state, &lines, reads, now_us, id, absent_etag, results).await;
+            budget::until_sent(memory, body)
+        }
     };
+
     let mut response = with_type(content_type, body);
     if is_replayed {
         response.headers_mut().insert(IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));
     }
-    for warning in lines.iter().filter_map(|line| line.asked.warning.as_ref()) {
+    for warning in lines.iter().filter_map(|line| line.request.warning.as_ref()) {
         warning.add_to(response.headers_mut());
     }
     Ok(response)
 }
 
 impl Transaction {
+    /// Reads and checks the whole request.
     async fn read(call: &mut Call<'_>) -> Result<Self, Problem> {
-        let (state, parts) = (call.state, call.parts);
-        let (client, query) = (Client::of(&parts.extensions), Query::parse(parts.uri.query(), &PARAMS)?);
+        let state = call.state;
+        let parts = call.parts;
+        let client = Client::of(&parts.extensions);
+
+        let query = Query::parse(parts.uri.query(), &PARAMS)?;
+        refuse_option_headers(&parts.headers)?;
         let timeout = timeout(state, &parts.headers, &query)?;
         batch::check_type(&parts.headers)?;
         let idempotency_key = IdempotencyKey::read(&parts.headers)?;
         if state.view()?.cluster_version() < ClusterVersion::TRANSACTIONS {
             return Err(failure::too_early());
         }
-        let (text, held) = batch::read_text(state, &client, call.incoming, BODY_BYTES_MAX, call.timing).await?;
+
+        let (text, upload) = batch::read_text(state, &client, call.incoming, BODY_BYTES_MAX, call.timing).await?;
+
+        // The access token may have been revoked while the body arrived.
         client.confirm(state)?;
-        let (shared, mut lines, mut operations) = (Shared { client, idempotency_key, timeout }, Vec::new(), Vec::new());
+
+        let common = CommonOptions { client, idempotency_key, timeout };
+        let mut lines = Vec::new();
+        let mut operations = Vec::new();
         let Operations { framing, texts } = batch::split(text, "transaction", LINES_MAX).await?;
         for (index, text) in texts.into_iter().enumerate() {
-            let (line, operation) = CheckedLine::read(state, &shared, index, text).await?;
-            operations.push(protocol::Line { key: line.asked.key.clone(), operation });
+            let (line, operation) = CheckedLine::read(state, &common, index, text).await?;
+            operations.push(protocol::Line { key: line.request.key.clone(), operation });
             lines.push(line);
         }
-        let request = request(state, &lines, operations, timeout);
+
+        let request = protocol_request(state, &lines, operations, timeout);
         request.check().map_err(|refused| failure::problem(state, &lines, refused))?;
-        line::count(state, &mut lines)?;
-        Ok(Self { lines, request, framing, _held: held })
+        line::count_towards_limits(state, &mut lines)?;
+        Ok(Self { lines, request, framing, _upload: upload })
     }
 }
 
-/// Refuses the other `Rondo-…` headers, because each line has fields for these options.
+/// Refuses all `Rondo-…` headers but `Rondo-Timeout`, because each line has fields for these options. An empty header
+/// counts as absent.
+fn refuse_option_headers(headers: &HeaderMap) -> Result<(), Problem> {
+    for (name, value) in headers {
+        let is_line_option = name.as_str().starts_with("rondo-") && name.as_str() != "rondo-timeout";
+        if is_line_option && !value.is_empty() {
+            let value = String::from_utf8_lossy(value.as_bytes());
+            let allowed = "only Rondo-Timeout on a transaction; use the line's fields";
+            return Err(Problem::parameter(&params::title(name), &value, allowed));
+        }
+    }
+    Ok(())
+}
+
+/// The timeout of the whole transaction. It does not depend on a bucket, so any properties will do to read it.
 fn timeout(state: &HttpState, headers: &HeaderMap, query: &Query<'_>) -> Result<Duration, Problem> {
-    let mut ours = headers.iter().filter(|(name, value)| name.as_str().starts_with("rondo-") && !value.is_empty());
-    if let Some((name, value)) = ours.find(|(name, _)| name.as_str() != "rondo-timeout") {
-        let allowed = "only Rondo-Timeout on a transaction; use the line's fields";
-        return Err(Problem::parameter(&params::title(name), &String::from_utf8_lossy(value.as_bytes()), allowed));
-    }
-    Ok(RondoHeaders::read(headers)?.request_options(query, &Bucket::default(), state.limits())?.timeout)
+    let options = RondoHeaders::read(headers)?.request_options(query, &Bucket::default(), state.limits())?;
+    Ok(options.timeout)
 }
 
-/// With an `Idempotency-Key`, the name covers all keys and what is written to them. So the same key on other lines is no retry.
-fn request(
+/// Builds the coordinator's request.
+fn protocol_request(
     state: &HttpState,
     lines: &[CheckedLine],
     operations: Vec<protocol::Line>,
     timeout: Duration,
 ) -> TransactionRequest {
-    let asked = lines.first().map(|line| &*line.asked);
-    let name = asked.and_then(|asked| asked.idempotency_key).map(|key| {
+    // All lines have the same `Idempotency-Key`, so the first one stands for the transaction.
+    let first = lines.first().map(|line| &*line.request);
+
+    // A retry is recognised by that header together with all keys and what is written to them. So the same header with
+    // other lines is not taken for a retry.
+    let write_name = first.and_then(|first| first.idempotency_key).map(|key| {
         let content = Bytes::from_iter(lines.iter().flat_map(CheckedLine::digest));
         key.of(Some(&content), &Metadata::default()).of_kind(KIND_OF_WRITE)
     });
-    let attempt = asked.and_then(|asked| write::keyed_attempt(state, asked)).unwrap_or_default();
-    TransactionRequest {
-        lines: operations,
-        id: name.map_or_else(|| state.ids().write_id(), |name| name.id),
-        attempt: Attempt { fingerprint: name.map(|name| name.fingerprint), ..attempt },
-        deadline: state.service().now() + timeout,
-    }
+
+    let mut attempt: Attempt = first.and_then(|first| write::keyed_attempt(state, first)).unwrap_or_default();
+    attempt.fingerprint = write_name.map(|name| name.fingerprint);
+
+    let id = match write_name {
+        Some(name) => name.id,
+        None => state.ids().write_id(),
+    };
+    TransactionRequest { lines: operations, id, attempt, deadline: state.service().now() + timeout }
 }
 
+/// Runs the transaction, and a second time without its [TTL guards](guards) if one of them has only earned a warning.
 async fn carry_out(
     state: &HttpState,
     lines: &mut [CheckedLine],
@@ -148,50 +191,65 @@ async fn carry_out(
     memory: Arc<Reservation>,
     timing: &RequestTiming,
 ) -> Result<TransactionAnswer, Problem> {
-    let _running = match lines.iter().any(|line| line.kind.of_write().is_some()) {
-        true => Some(state.service().backups().admit_transaction(request.deadline).await.ok_or_else(failure::held)?),
-        false => None,
+    // A backup can pause transactions that write. This one counts as running until the guard is dropped.
+    let has_writes = lines.iter().any(|line| line.kind.write_kind().is_some());
+    let _running = if has_writes {
+        let admitted = state.service().backups().admit_transaction(request.deadline).await;
+        Some(admitted.ok_or_else(failure::paused_by_backup)?)
+    } else {
+        None
     };
-    lines.iter().for_each(|line| line.asked.note_bytes(state, || line.bytes));
+
+    for line in lines.iter() {
+        line.request.note_bytes(state, || line.bytes);
+    }
 
     let unguarded = guards::without_guards(lines, &request);
-    let mut answer =
-        admission::run(state, &lines[0].asked.client, request, memory.clone(), timing.trace.clone()).await?;
-    if let Err(failed) = &answer
-        && guards::excuse(lines, failed)
+    let mut result =
+        admission::run(state, &lines[0].request.client, request, memory.clone(), timing.trace.clone()).await?;
+
+    if let Err(failed) = &result
+        && guards::downgrade_to_warning(lines, failed)
         && let Some(request) = unguarded
     {
-        answer = admission::run(state, &lines[0].asked.client, request, memory, timing.trace.clone()).await?;
+        result = admission::run(state, &lines[0].request.client, request, memory, timing.trace.clone()).await?;
     }
-    answer.map_err(|failed| failure::problem(state, lines, failed))
+    result.map_err(|failed| failure::problem(state, lines, failed))
 }
 
-async fn written(lines: &[CheckedLine], answers: Vec<Option<WriteAnswer>>, mut body: Results) -> Vec<u8> {
-    for (line, answer) in lines.iter().zip(answers) {
-        let reply = match (line.kind.of_write(), answer) {
-            (Some(kind), Some(answer)) => write::of_line(&line.asked, kind, answer),
+/// The response body of a transaction that has written.
+async fn render_writes(lines: &[CheckedLine], writes: Vec<Option<WriteAnswer>>, mut results: Results) -> Vec<u8> {
+    for (line, written) in lines.iter().zip(writes) {
+        let reply = match (line.kind.write_kind(), written) {
+            (Some(kind), Some(written)) => write::of_line(&line.request, kind, written),
+            // A `check` line has nothing to report.
             _ => Reply::default(),
         };
-        body.push(&result::succeeded(Some(&line.name()), reply).await);
+        results.push(&result::succeeded(Some(&line.name()), reply).await);
     }
-    body.finish()
+    results.finish()
 }
 
-async fn values(
+/// The response body of a transaction that has only read. A line can still have an error, such as a 404.
+async fn render_reads(
     state: &HttpState,
     lines: &[CheckedLine],
     reads: Vec<ReadAnswer>,
     now_us: u64,
     request_id: &str,
     absent_etag: AbsentETag,
-    mut body: Results,
+    mut results: Results,
 ) -> Vec<u8> {
     for (line, read) in lines.iter().zip(reads) {
         let name = line.name();
-        body.push(&match get::of_line(state, &line.asked, read, now_us).await {
+        let text = match get::of_line(state, &line.request, read, now_us).await {
             Ok(reply) => result::succeeded(Some(&name), reply).await,
-            Err(problem) => result::failed(Some(&name), absent_etag.add_to(problem), request_id).1,
-        });
+            Err(problem) => {
+                let (_status, text) = result::failed(Some(&name), absent_etag.add_to(problem), request_id);
+                text
+            }
+        };
+        results.push(&text);
     }
-    body.finish()
+    results.finish()
 }

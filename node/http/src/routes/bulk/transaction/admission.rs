@@ -1,7 +1,11 @@
-//! Takes a transaction through the node's limits: first the queues of its keys, then the backlog, then the memory budget.
+//! Takes a checked transaction through the node's limits, and runs it. The limits come in this order:
 //!
-//! One that waits for a hot key does no work and holds no stored value. So it counts in neither of the latter two, where it would
-//! keep out requests on other keys.
+//! 1. The queues of its keys, where it waits for earlier transactions on the same keys.
+//! 2. The node's *backlog* of admitted work, which refuses new work while it is too long.
+//! 3. The memory budget.
+//!
+//! A transaction that waits for a hot key does no work and holds no stored value. So it does not count in the backlog
+//! or the budget yet, where it would keep out requests on other keys.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,7 +23,8 @@ use crate::auth::access::Client;
 use crate::problem::Problem;
 use crate::state::HttpState;
 
-/// Carries out the transaction, or returns a 429.
+/// Runs the transaction. The outer error is a 429 from this node's limits, and the inner one a failure of the
+/// transaction itself.
 pub(super) async fn run(
     state: &HttpState,
     client: &Client,
@@ -28,25 +33,32 @@ pub(super) async fn run(
     trace: Option<Arc<Trace>>,
 ) -> Result<TransactionResult, Problem> {
     let bytes = request.lines.iter().filter_map(|line| line.operation.change()).map(Change::value_bytes).sum();
-    let (writes, deadline) = (request.writes(), request.deadline);
+    let has_writes = request.writes();
+    let deadline = request.deadline;
     let admit = |class| state.admit(class, client).map_err(|refused| refused.outcome(Outcome::NotApplied));
+
+    // Only a transaction that really has to wait for its keys counts among the queued requests.
     let mut queued = pin!(state.service().queue_transaction(request, trace));
-    let ready = match poll_immediate(&mut queued).await {
-        Some(ready) => ready,
+    let dequeued = match poll_immediate(&mut queued).await {
+        Some(dequeued) => dequeued,
         None => {
             let _queued = admit(Class::Queued(bytes))?;
             queued.await
         }
     };
-    let ready = match ready {
+    let ready = match dequeued {
         Ok(ready) => ready,
         Err(failure) => return Ok(Err(failure)),
     };
-    // This follows the queues, so that a snapshot need not wait for all the transactions of a hot key.
-    if writes {
+
+    // Writes pause while a backup takes its snapshot. They pause after the queues, so that the snapshot need not wait
+    // for all the transactions of a hot key.
+    if has_writes {
         state.service().backups().wait_for_snapshot(deadline).await;
     }
-    let turn = admit(Class::Transaction(Work { bytes, now: state.service().now(), deadline }))?;
+
+    let work = Work { bytes, now: state.service().now(), deadline };
+    let turn = admit(Class::Transaction(work))?;
     let result = state.service().transaction(ready, memory).await;
     turn.complete(&failure::for_backlog(&result), state.service().now());
     Ok(result)

@@ -1,4 +1,7 @@
-//! The problems of transactions.
+//! Turns the failure of a transaction into its error response.
+//!
+//! A transaction fails as a whole, so its client gets one problem instead of a result for each line. The problem states
+//! the *outcome*: whether the transaction was certainly not applied, or may have been.
 
 use rondo_api::transaction::{LINES_MAX, READ_BYTES_MAX, VALUE_BYTES_MAX};
 use rondo_coordinator::transaction::{Cause, TransactionAnswer, TransactionFailure};
@@ -11,47 +14,68 @@ use crate::request::params::RequestKind;
 use crate::routes::kv::{objects, registers};
 use crate::state::HttpState;
 
-/// The response for a transaction that has failed. It names a line if one is the cause.
+/// The response for a transaction that has failed. If one line is the cause, the response names it.
 pub(super) fn problem(state: &HttpState, lines: &[CheckedLine], failed: TransactionFailure) -> Problem {
     let TransactionFailure { line: index, cause, outcome } = failed;
-    let line = lines.get(index.unwrap_or_default());
-    let bad = |detail: &str| Problem::new(Kind::BadRequest, detail);
-    let too_large = |what: String| Problem::new(Kind::ValueTooLarge, format!("the transaction has more than {what}"));
-    let problem = match (cause, line) {
-        (Cause::NoLines, _) | (_, None) => bad("a transaction needs at least one line"),
-        (Cause::Key(failure), Some(line)) => of_key(state, line, failure, outcome),
-        (Cause::Eventual, Some(line)) => eventual(line.asked.key.bucket()),
-        (Cause::TooManyLines, _) => too_large(format!("{LINES_MAX} lines")),
-        (Cause::TooLarge, _) => too_large(format!("{VALUE_BYTES_MAX} bytes of values and patches")),
-        (Cause::ReadsTooLarge, _) => too_large(format!("{READ_BYTES_MAX} bytes of values to read; read fewer keys")),
-        (Cause::DuplicateKey, _) => bad("another line has the same key; each key may appear once"),
-        (Cause::MixedReads, _) => {
-            bad("a transaction cannot mix get with other operations; read first, then write with if_match")
-        }
-        (Cause::TooEarly, _) => too_early(),
-        (Cause::OverBudget, _) => budget::exhausted(),
-        (Cause::Contended, _) => Problem::new(Kind::TimedOut, "other transactions held its keys for too long"),
+
+    // If the failure names no line, the first one provides the details for the message.
+    let Some(line) = lines.get(index.unwrap_or_default()) else {
+        return no_lines().outcome(outcome);
     };
+
+    let problem = match cause {
+        Cause::NoLines => no_lines(),
+        Cause::Key(failure) => of_key(state, line, failure, outcome),
+        Cause::Eventual => eventual(line.request.key.bucket()),
+        Cause::TooManyLines => too_large(&format!("{LINES_MAX} lines")),
+        Cause::TooLarge => too_large(&format!("{VALUE_BYTES_MAX} bytes of values and patches")),
+        Cause::ReadsTooLarge => too_large(&format!("{READ_BYTES_MAX} bytes of values to read; read fewer keys")),
+        Cause::DuplicateKey => bad_request("another line has the same key; each key may appear once"),
+        Cause::MixedReads => {
+            bad_request("a transaction cannot mix get with other operations; read first, then write with if_match")
+        }
+        Cause::TooEarly => too_early(),
+        Cause::OverBudget => budget::exhausted(),
+        Cause::Contended => Problem::new(Kind::TimedOut, "other transactions held its keys for too long"),
+    };
+
     let problem = problem.outcome(outcome);
-    match index.zip(line) {
-        Some((index, line)) => in_line(problem, index, Some(line.name())),
+    match index {
+        Some(index) => in_line(problem, index, Some(line.name())),
         None => problem,
     }
 }
 
+/// The problem for a failure on one key. It is usually the one that a single request on that key would get.
 fn of_key(state: &HttpState, line: &CheckedLine, failure: Failure, outcome: Outcome) -> Problem {
-    let can_be_open =
+    // For any other failure, the problem of a single request says that nothing was written. That would be wrong if the
+    // transaction may have committed.
+    let allows_unknown_outcome =
         matches!(failure, Failure::Unavailable { .. } | Failure::TimedOut { .. } | Failure::OutcomeForgotten);
-    if outcome == Outcome::Unknown && !can_be_open {
-        // The problem of a single request would say that nothing was written.
+    if outcome == Outcome::Unknown && !allows_unknown_outcome {
         return Problem::new(Kind::Unavailable, "the replicas have not confirmed the commit, but may have stored it");
     }
+
     let kind = if line.kind == LineKind::Get { RequestKind::Read } else { RequestKind::Write };
-    let problem = objects::failed(state, registers::refusal(failure), &line.asked, kind);
+    let problem = objects::failed(state, registers::refusal(failure), &line.request, kind);
+
+    // An expired put is sent with a condition that never holds. The client has not set that, so name the real cause.
     if line.kind == LineKind::ExpiredPut && problem.kind() == Kind::ConditionFailed {
         return problem.with_detail("the time in expires has passed").naming("expires", "");
     }
     problem
+}
+
+fn bad_request(detail: &str) -> Problem {
+    Problem::new(Kind::BadRequest, detail)
+}
+
+fn no_lines() -> Problem {
+    bad_request("a transaction needs at least one line")
+}
+
+fn too_large(what: &str) -> Problem {
+    Problem::new(Kind::ValueTooLarge, format!("the transaction has more than {what}"))
 }
 
 pub(super) fn eventual(bucket: &str) -> Problem {
@@ -60,19 +84,19 @@ pub(super) fn eventual(bucket: &str) -> Problem {
 }
 
 pub(super) fn too_early() -> Problem {
-    let detail = "transactions need cluster version 9, so they work once the upgrade of the cluster is finished";
-    Problem::new(Kind::BadRequest, detail)
+    bad_request("transactions need cluster version 9, so they work once the upgrade of the cluster is finished")
 }
 
-pub(super) fn held() -> Problem {
+pub(super) fn paused_by_backup() -> Problem {
     let detail =
         "transactions are paused until a running backup has copied the cluster; the transaction was not started";
     Problem::new(Kind::TransactionsHeld, detail).outcome(Outcome::NotApplied)
 }
 
-/// What the backlog learns from an answer: whether the replicas have carried out or judged the request.
-pub(super) fn for_backlog(answer: &Result<TransactionAnswer, TransactionFailure>) -> Result<(), Failure> {
-    match answer {
+/// Converts a transaction's result to that of a single request, for the node's backlog of admitted work. The backlog
+/// only needs to know whether the replicas have run or evaluated the request.
+pub(super) fn for_backlog(result: &Result<TransactionAnswer, TransactionFailure>) -> Result<(), Failure> {
+    match result {
         Ok(_) => Ok(()),
         Err(TransactionFailure { cause: Cause::Key(failure), .. }) => Err(failure.clone()),
         Err(_) => Err(Failure::Busy),

@@ -1,4 +1,8 @@
-//! One line of a transaction. It is checked like that of a batch, and becomes the same operation on its register.
+//! Checks one line of a transaction: a JSON object with one operation on one key.
+//!
+//! The line is checked like a line of a batch, and becomes the same operation on the key's register as a single request
+//! would. Besides reads and writes, a transaction can have `check` lines, which only require a condition to hold.
+//! All lines are checked before any of them runs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,14 +28,14 @@ use crate::routes::kv::{quota, registers, ttl_guard};
 use crate::state::HttpState;
 use crate::telemetry::request_id::IdempotencyKey;
 
-/// What all lines of a transaction have in common.
-pub(super) struct Shared {
+/// What all lines of a transaction take from the request as a whole.
+pub(super) struct CommonOptions {
     pub(super) client: Client,
     pub(super) idempotency_key: Option<IdempotencyKey>,
     pub(super) timeout: Duration,
 }
 
-impl Shared {
+impl CommonOptions {
     fn applied_to(&self, mut line: Checked) -> Checked {
         line.asked.idempotency_key = self.idempotency_key;
         line.asked.options.timeout = self.timeout;
@@ -39,18 +43,19 @@ impl Shared {
     }
 }
 
-/// What decides how a line is answered.
+/// What a line does, as far as that affects its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LineKind {
     Get,
     Check,
     Write(WriteKind),
-    /// A put whose `expires` has passed. It is refused, unless it repeats one that has succeeded in time.
+    /// A put whose `expires` time has passed. It is refused, unless it is the retry of one that succeeded in time.
     ExpiredPut,
 }
 
 impl LineKind {
-    pub(super) fn of_write(self) -> Option<WriteKind> {
+    /// `None` if the line does not write.
+    pub(super) fn write_kind(self) -> Option<WriteKind> {
         match self {
             Self::Get | Self::Check => None,
             Self::Write(kind) => Some(kind),
@@ -59,9 +64,9 @@ impl LineKind {
     }
 }
 
-/// What remains of a line for its result.
+/// What the handler keeps of a line in order to render its result. The line's operation goes to the coordinator.
 pub(super) struct CheckedLine {
-    pub(super) asked: Box<ObjectRequest>,
+    pub(super) request: Box<ObjectRequest>,
     pub(super) kind: LineKind,
     /// The size of its value or patch.
     pub(super) bytes: usize,
@@ -70,43 +75,60 @@ pub(super) struct CheckedLine {
 }
 
 impl CheckedLine {
-    /// Checks the line with this index. A problem names it.
+    /// Parses and checks the line with this index. An error names the line.
     pub(super) async fn read(
         state: &HttpState,
-        shared: &Shared,
+        common: &CommonOptions,
         index: usize,
         text: Bytes,
     ) -> Result<(Self, RegisterOperation), Problem> {
         let parsed = aside(text.len(), move || Line::parse(&text)).await;
         let name = line::name(&parsed);
+
         let checked = match parsed {
-            Ok(Some(line)) => Self::check(state, shared, &line).await,
+            Ok(Some(line)) => Self::check(state, common, &line).await,
             Ok(None) => Err(Problem::new(Kind::BadRequest, "a transaction cannot contain an `end` line")),
             Err(error) => Err(error.into()),
         };
         checked.map_err(|problem| in_line(problem, index, name))
     }
 
-    async fn check(state: &HttpState, shared: &Shared, line: &Line) -> Result<(Self, RegisterOperation), Problem> {
-        line::check_scopes(line, &shared.client)?;
+    async fn check(
+        state: &HttpState,
+        common: &CommonOptions,
+        line: &Line,
+    ) -> Result<(Self, RegisterOperation), Problem> {
+        line::check_scopes(line, &common.client)?;
         line.check_for_transaction()?;
         check_bucket(&line.bucket).map_err(path::refused)?;
+
         let bucket = state.service().bucket(&line.bucket);
         if !bucket.is_linearizable() {
             return Err(failure::eventual(&line.bucket));
         }
+
         if line.is_check() {
-            return Self::of_check(state, shared.applied_to(line::check_options(state, &shared.client, line)?));
+            let checked = line::check_options(state, &common.client, line)?;
+            return Self::of_check(state, common.applied_to(checked));
         }
-        let (checked, task) = line::check(state, &shared.client, line, state.value_bytes_max(&bucket, &shared.client))?;
-        let Checked { mut asked, condition, .. } = shared.applied_to(checked);
+
+        let value_bytes_max = state.value_bytes_max(&bucket, &common.client);
+        let (checked, task) = line::check(state, &common.client, line, value_bytes_max)?;
+        let Checked { asked: mut request, condition, .. } = common.applied_to(checked);
+
         match task {
-            Task::Get => Ok((Self { asked, kind: LineKind::Get, bytes: 0, fingerprint: 0 }, RegisterOperation::Read)),
-            Task::Write(operation) => Self::of_write(state, asked, operation, condition).await,
+            Task::Get => {
+                let line = Self { request, kind: LineKind::Get, bytes: 0, fingerprint: 0 };
+                Ok((line, RegisterOperation::Read))
+            }
+            Task::Write(operation) => Self::of_write(state, request, operation, condition).await,
             Task::ExpiredPut(put) => {
+                // The line's own conditions give way to one that never holds. So the put is never stored, but a retry
+                // of a transaction that has committed is still recognised.
                 let never = Condition::AnyOf([].into());
-                asked.document.if_fields = Box::default();
-                let (line, operation) = Self::of_write(state, asked, put, Some(never)).await?;
+                request.document.if_fields = Box::default();
+
+                let (line, operation) = Self::of_write(state, request, put, Some(never)).await?;
                 Ok((Self { kind: LineKind::ExpiredPut, ..line }, operation))
             }
             Task::Replace(_) => unreachable!("invariant: a line of a transaction has no siblings"),
@@ -114,61 +136,81 @@ impl CheckedLine {
     }
 
     fn of_check(state: &HttpState, checked: Checked) -> Result<(Self, RegisterOperation), Problem> {
-        let Checked { asked, condition, .. } = checked;
-        // A delete has nothing but its condition and its context.
-        let change = Write::new(state, &asked, Operation::Delete, condition)?.change;
+        let Checked { asked: request, condition, .. } = checked;
+
+        // A check needs only a condition and a context. It is built as a delete, which consists of nothing else.
+        let change = Write::new(state, &request, Operation::Delete, condition)?.change;
         if change.condition.is_none() && change.context.is_none() {
             return Err(Problem::new(Kind::BadRequest, "a check needs if_match, if_none_match, if_fields or context"));
         }
-        Ok((Self { asked, kind: LineKind::Check, bytes: 0, fingerprint: 0 }, RegisterOperation::Check(change)))
+
+        let line = Self { request, kind: LineKind::Check, bytes: 0, fingerprint: 0 };
+        Ok((line, RegisterOperation::Check(change)))
     }
 
     async fn of_write(
         state: &HttpState,
-        asked: Box<ObjectRequest>,
+        request: Box<ObjectRequest>,
         operation: Operation,
         condition: Option<Condition>,
     ) -> Result<(Self, RegisterOperation), Problem> {
-        let write = Write::of_body(state, &asked, operation, condition).await?;
+        let write = Write::of_body(state, &request, operation, condition).await?;
         quota::check(state, &write)?;
+
         let fingerprint = write.name().map_or(0, |name| name.fingerprint.get());
         let Write { kind, mut change, .. } = write;
-        change.attempt.guards_ttl = ttl_guard::is_needed(state, &asked, kind, &change);
+        change.attempt.guards_ttl = ttl_guard::is_needed(state, &request, kind, &change);
 
-        let line = Self { asked, kind: LineKind::Write(kind), bytes: change.value_bytes(), fingerprint };
+        let line = Self { request, kind: LineKind::Write(kind), bytes: change.value_bytes(), fingerprint };
         Ok((line, registers::operation(change, kind)))
     }
 
     pub(super) fn name(&self) -> ObjectName {
-        (self.asked.key.bucket().into(), self.asked.key.key().into())
+        (self.request.key.bucket().into(), self.request.key.key().into())
     }
 
-    /// Stands for the key and what is written to it. As in a single write, neither the condition nor the `ttl` counts.
+    /// A hash of the key and of what is written to it, by which a retry of the transaction is recognised. As in a
+    /// single write, it covers neither the condition nor the `ttl`.
     pub(super) fn digest(&self) -> [u8; 8] {
-        xxh3_64_with_seed(self.asked.key.row(), self.fingerprint).to_le_bytes()
+        xxh3_64_with_seed(self.request.key.row(), self.fingerprint).to_le_bytes()
     }
 }
 
-/// Counts each line towards the limits of its bucket and of the access token. Only the first line of each can be refused, so
-/// that no transaction is too long for a limit. For the token, that was the request itself.
-pub(super) fn count(state: &HttpState, lines: &mut [CheckedLine]) -> Result<(), Problem> {
-    let (service, mut buckets) = (state.service(), BTreeSet::new());
+/// Counts each line towards the rate limits of its bucket and of the access token.
+///
+/// A limit can refuse only the first line that it applies to. The later ones are counted without a check, because
+/// otherwise a transaction with more lines than the limit could never pass.
+pub(super) fn count_towards_limits(state: &HttpState, lines: &mut [CheckedLine]) -> Result<(), Problem> {
+    let service = state.service();
+    let mut seen_buckets = BTreeSet::new();
+
     for (index, line) in lines.iter_mut().enumerate() {
-        let (key, bucket, client) = (&line.asked.key, line.asked.key.bucket(), &line.asked.client);
-        line.asked.rate = if buckets.insert(bucket.to_owned()) {
+        let ObjectRequest { key, client, .. } = &*line.request;
+        let bucket = key.bucket();
+
+        let is_first_in_bucket = seen_buckets.insert(bucket.to_owned());
+        line.request.rate = if is_first_in_bucket {
             state.admit_to_key(key, client).map_err(|problem| in_line(problem, index, Some(line.name())))?
         } else {
             service.count_operation(bucket, Some(key), client.token_name());
-            service.buckets().rate_limits(bucket).inspect(|rate| rate.note_request(service.now()))
+            let rate = service.buckets().rate_limits(bucket);
+            if let Some(rate) = &rate {
+                rate.note_request(service.now());
+            }
+            rate
         };
-        if let Some(sender) = line.asked.client.sender().filter(|_| index > 0) {
+
+        // For the token, the request itself has already counted in place of the first line.
+        if index > 0
+            && let Some(sender) = line.request.client.sender()
+        {
             sender.rate.note_request(service.now());
         }
     }
     Ok(())
 }
 
-/// Names the line with this index as the cause of a problem.
+/// Names the line with this index as the cause of a problem. Clients count lines from 1.
 pub(super) fn in_line(problem: Problem, index: usize, name: Option<ObjectName>) -> Problem {
     let (bucket, key) = name.unzip();
     result::with_field_names(problem).in_line(&FailedLine { line: index + 1, bucket, key })
