@@ -1,4 +1,10 @@
 //! `DELETE /v1/kv/{bucket}?prefix=P` or `?all=true`: deletes all keys that a listing would show.
+//!
+//! The node lists the keys page by page, and deletes each as a single DELETE would, several at a time. This is not
+//! atomic: it stops at the first error, or when the client disconnects, and the keys deleted so far stay deleted.
+//!
+//! The first page of keys decides the status. The body is a stream of [progress lines](Progress), which ends with an
+//! `end` line or an error.
 
 mod record;
 
@@ -26,20 +32,20 @@ use crate::request::retry::retried;
 use crate::router::Body;
 use crate::routes::Call;
 use crate::routes::bulk::listing::memory::value_memory;
-use crate::routes::bulk::listing::{ListingRequest, add_votes};
+use crate::routes::bulk::listing::{ListingRequest, Paging, add_votes};
 use crate::routes::bulk::stream::{self, BodySender, Stopped, push_line};
 use crate::routes::kv::objects::ObjectRequest;
 use crate::routes::kv::operation::{Operation, Write};
 use crate::routes::kv::write;
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
-use record::Record;
+use record::DeleteRecord;
 
 const PARAMS: SupportedParams =
     SupportedParams { values: &["prefix", "after", "end", "r", "w", "quorum", "timeout"], flags: &["all"] };
-/// Maximum number of deletes of one request in progress.
+/// The maximum number of deletes that one request runs at a time.
 const CONCURRENT_MAX: usize = 64;
-/// The response gets a line after this many deletes, and after this time.
+/// The response gets a progress line after this many deletes or after [`LINE_INTERVAL`], whichever comes first.
 const LINE_KEYS: usize = 1_000;
 const LINE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -49,63 +55,76 @@ struct Progress {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     end: bool,
     deleted: usize,
-    /// `sloppy`, once a fallback has counted.
+    /// `sloppy`, once a fallback has counted towards a quorum.
     #[serde(skip_serializing_if = "Option::is_none")]
     quorum: Option<&'static str>,
 }
 
-/// A request in progress.
-struct Deletes {
+/// A bulk delete in progress.
+struct BulkDelete {
     state: Arc<HttpState>,
     listing: ListingRequest,
-    /// The options of each delete. The listing has narrowed its own.
+    /// The options of each delete. They are a copy, because the listing changes its own when it reads the first page.
     options: RequestOptions,
     pieces: BodySender,
     deleted: usize,
     is_sloppy: bool,
-    /// Number of deleted keys in the last line.
+    /// The number of deleted keys in the last progress line.
     reported: usize,
-    next_line: Instant,
+    next_line_at: Instant,
 }
 
-/// The first page of keys decides the status. Everything else is in the lines of the response.
+/// Checks the request and lists the first page. The deletes run in a task of their own, while the response is sent.
 pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     let Call { state, parts, rest, id, timing, permit, .. } = call;
-    let (bucket, client, admitted) = (path::bucket(rest)?, Client::of(&parts.extensions), std::mem::take(permit));
+    let bucket = path::bucket(rest)?;
+    let client = Client::of(&parts.extensions);
+    let admitted = std::mem::take(permit);
+
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     let warning = check_prefix(&query, &state.service().bucket(&bucket))?;
-    // An empty variable in a script must not widen the range.
-    if query.has("after") && query.get("after").is_none() {
-        return Err(Problem::parameter("after", "", "a key that begins with the prefix"));
-    }
+    refuse_empty_after(&query)?;
     params::refuse_metadata(&parts.headers)?;
     let headers = RondoHeaders::read(&parts.headers)?.of_many_keys()?;
     state.admit_to(&bucket, &client)?;
-    let record = Record::new(&parts.extensions, id, &bucket, &query);
+
+    let record = DeleteRecord::new(&parts.extensions, id, &bucket, &query);
     let listing = ListingRequest::new(state, client, bucket, &query, &headers, timing.trace.clone())?;
     let mut listing = listing.with_a_majority(state);
     listing.loads_values = true;
     let options = listing.options;
-    let first =
-        listing.first_page(state, true, timing).await.map_err(|problem| problem.outcome(Outcome::NotApplied))?;
+
+    let first = listing.first_page(state, Paging::AllPages, timing).await;
+    let first = first.map_err(|problem| problem.outcome(Outcome::NotApplied))?;
+
     let (pieces, mut response) = stream::lines();
     add_votes(response.headers_mut(), first.votes);
     if let Some(warning) = warning {
         warning.add_to(response.headers_mut());
     }
-    let is_sloppy = first.votes.is_some_and(|votes| votes.sloppy);
-    let next_line = Instant::now() + LINE_INTERVAL;
-    let deletes =
-        Deletes { state: state.clone(), listing, options, pieces, deleted: 0, is_sloppy, reported: 0, next_line };
-    stream::spawn(deletes.pieces.clone(), id, deletes.run(first, record, id.to_owned(), admitted));
+
+    let bulk_delete = BulkDelete {
+        state: state.clone(),
+        listing,
+        options,
+        pieces,
+        deleted: 0,
+        is_sloppy: first.votes.is_some_and(|votes| votes.sloppy),
+        reported: 0,
+        next_line_at: Instant::now() + LINE_INTERVAL,
+    };
+    stream::spawn(bulk_delete.pieces.clone(), id, bulk_delete.run(first, record, id.to_owned(), admitted));
     Ok(response)
 }
 
-/// Requires either a prefix or `all`.
+/// Requires either `prefix` or `all`. An empty prefix matches every key, so it is treated as a likely mistake.
 fn check_prefix(query: &Query<'_>, bucket: &Bucket) -> Result<Option<Warning>, Problem> {
-    match (query.all("prefix").next(), query.has("all")) {
+    // Unlike `Query::get`, this also finds an empty prefix.
+    let prefix = query.all("prefix").next();
+
+    match (prefix, query.has("all")) {
         (Some(prefix), true) => Err(Problem::parameter("prefix", prefix, "prefix or all, not both")),
-        // Other flags need no value, but `all=$UNSET` must not delete anything.
+        // Other flags need no value, but `all=$UNSET` in a script must not delete anything.
         (None, true) if query.get("all") == Some("") => Err(Problem::parameter("all", "", "true or false")),
         (Some(""), false) => Mistake::EmptyPrefix.check(bucket).map(Some),
         (Some(_), false) | (None, true) => Ok(None),
@@ -117,65 +136,86 @@ fn check_prefix(query: &Query<'_>, bucket: &Bucket) -> Result<Option<Warning>, P
     }
 }
 
-impl Deletes {
-    /// Deletes page after page. Stops when the client is gone.
-    async fn run(mut self, first: ListAnswer, record: Record, id: String, _admitted: Permit) {
-        if first.next.is_some() {
+/// Refuses `after=` without a value, so that an empty variable in a script does not widen the range.
+fn refuse_empty_after(query: &Query<'_>) -> Result<(), Problem> {
+    if query.has("after") && query.get("after").is_none() {
+        return Err(Problem::parameter("after", "", "a key that begins with the prefix"));
+    }
+    Ok(())
+}
+
+impl BulkDelete {
+    /// Deletes all keys, records the result, and ends the response. Stops when the client is gone.
+    async fn run(mut self, first: ListAnswer, record: DeleteRecord, request_id: String, _admitted: Permit) {
+        let has_several_pages = first.next.is_some();
+        if has_several_pages {
             record.begin(&self.state);
         }
+
         let result = self.delete_all(first).await;
+
         let status = match &result {
             Ok(()) => Some(200),
             Err(Stopped::Failed(problem)) => Some(problem.kind().status().as_u16()),
             Err(Stopped::Gone) => None,
         };
         record.end(&self.state, self.deleted as u64, status);
-        let mut line = Vec::new();
+
+        let mut last_lines = Vec::new();
         match result {
-            Ok(()) => push_line(&mut line, &Progress { end: true, ..self.progress() }),
+            Ok(()) => push_line(&mut last_lines, &Progress { end: true, ..self.progress() }),
             Err(Stopped::Failed(problem)) => {
-                push_line(&mut line, &self.progress());
-                stream::push_error(&mut line, &problem, &id);
+                push_line(&mut last_lines, &self.progress());
+                stream::push_error(&mut last_lines, &problem, &request_id);
             }
             Err(Stopped::Gone) => return,
         }
+
         // An error means that the client is gone.
-        drop(self.pieces.send(line.into()).await);
+        drop(self.pieces.send(last_lines.into()).await);
     }
 
     async fn delete_all(&mut self, mut page: ListAnswer) -> Result<(), Stopped> {
         loop {
             self.delete_page(page.items).await?;
-            let Some(next) = page.next else { return Ok(()) };
-            page = retried(|| self.listing.next_page(&self.state, &next)).await.map_err(Stopped::Failed)?;
+
+            let Some(after) = page.next else { return Ok(()) };
+            page = retried(|| self.listing.next_page(&self.state, &after)).await.map_err(Stopped::Failed)?;
         }
     }
 
     /// Deletes these keys, several at a time.
     async fn delete_page(&mut self, items: Vec<ListItem>) -> Result<(), Stopped> {
-        let (mut items, mut running) = (items.into_iter().peekable(), JoinSet::new());
+        let mut items = items.into_iter().peekable();
+        let mut running = JoinSet::new();
+
         loop {
+            // Start as many deletes as the limit and the memory budget allow.
             while running.len() < CONCURRENT_MAX
-                && let Some(item @ ListItem { key, .. }) = items.peek()
+                && let Some(item) = items.peek()
                 && let Some(memory) = self.listing.reserve_value(&self.state, value_memory(item) as u64, running.len())
             {
-                let key = Key::new(&self.listing.bucket, key).map_err(|e| Stopped::Failed(path::refused(e)))?;
-                let ListingRequest { client, trace, .. } = &self.listing;
+                let ListingRequest { bucket, client, trace, .. } = &self.listing;
+                let key = Key::new(bucket, &item.key).map_err(|error| Stopped::Failed(path::refused(error)))?;
                 let delete = delete(self.state.clone(), client.clone(), key, self.options, trace.clone(), memory);
                 running.spawn(rondo_host::task(contained("a delete", delete)));
                 items.next();
             }
-            match timeout_at(self.next_line, running.join_next()).await {
+
+            // Wait until one of them ends, or a progress line is due.
+            match timeout_at(self.next_line_at, running.join_next()).await {
                 Ok(None) => return Ok(()),
-                Ok(Some(ended)) => {
-                    let ended = ended.expect("a delete is contained and not cancelled");
-                    self.is_sloppy |= ended.unwrap_or_else(|panicked| Err(panicked.into())).map_err(Stopped::Failed)?;
+                Ok(Some(joined)) => {
+                    let ended = joined.expect("a delete is contained and not cancelled");
+                    let result = ended.unwrap_or_else(|panicked| Err(panicked.into()));
+                    let was_sloppy = result.map_err(Stopped::Failed)?;
+                    self.is_sloppy |= was_sloppy;
                     self.deleted += 1;
                 }
-                // It is time for a line.
-                Err(_) => {}
+                Err(_line_is_due) => {}
             }
-            self.report()?;
+
+            self.report_if_due()?;
         }
     }
 
@@ -183,22 +223,28 @@ impl Deletes {
         Progress { end: false, deleted: self.deleted, quorum: self.is_sloppy.then_some("sloppy") }
     }
 
-    /// Sends a line if it is time for one. A client that has not taken the last line does not delay the deletes.
-    fn report(&mut self) -> Result<(), Stopped> {
-        if self.deleted < self.reported + LINE_KEYS && Instant::now() < self.next_line {
+    /// Sends a progress line if it is time for one.
+    fn report_if_due(&mut self) -> Result<(), Stopped> {
+        let is_due = self.deleted >= self.reported + LINE_KEYS || Instant::now() >= self.next_line_at;
+        if !is_due {
             return Ok(());
         }
-        (self.reported, self.next_line) = (self.deleted, Instant::now() + LINE_INTERVAL);
+        self.reported = self.deleted;
+        self.next_line_at = Instant::now() + LINE_INTERVAL;
+
         let mut line = Vec::new();
         push_line(&mut line, &self.progress());
+
+        // If the client has not taken the previous line, this one is dropped, so that the deletes are not delayed.
         match self.pieces.try_send(line.into()) {
-            Err(TrySendError::Closed(_)) => Err(Stopped::Gone),
             Ok(()) | Err(TrySendError::Full(_)) => Ok(()),
+            Err(TrySendError::Closed(_)) => Err(Stopped::Gone),
         }
     }
 }
 
-/// Deletes everything that was acknowledged for the key. A repeated delete has the same effect. Returns whether it was sloppy.
+/// Deletes everything that was acknowledged for the key, and returns whether the quorum was sloppy. A failed delete is
+/// retried, because a second one has the same effect.
 async fn delete(
     state: Arc<HttpState>,
     client: Client,
@@ -208,10 +254,13 @@ async fn delete(
     _memory: Reservation,
 ) -> Result<bool, Problem> {
     retried(|| async {
-        let asked = ObjectRequest::of_many(&state, &client, key.clone(), options).await?;
+        let request = ObjectRequest::of_many(&state, &client, key.clone(), options).await?;
         let _admitted = state.admit(Class::Request, &client)?;
-        let removal = Write::new(&state, &asked, Operation::Delete, None)?;
-        write::carry_out(&state, removal, &mut RequestTiming::of(trace.clone())).await.map(|it| it.answer.sloppy)
+
+        let removal = Write::new(&state, &request, Operation::Delete, None)?;
+        let mut timing = RequestTiming::of(trace.clone());
+        let written = write::carry_out(&state, removal, &mut timing).await?;
+        Ok(written.answer.sloppy)
     })
     .await
 }

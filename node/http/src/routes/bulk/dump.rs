@@ -1,8 +1,10 @@
-//! `GET /v1/kv/{bucket}?values=true`: the keys of a bucket with their values, as lines that `POST /v1/batch` takes
-//! back.
+//! `GET /v1/kv/{bucket}?values=true`: the keys of a bucket with their values, as lines that `POST /v1/batch` accepts.
 //!
-//! Several keys are read at a time, and their lines are sent in the order of the keys. Their memory is reserved
-//! by the sizes in the listing. In a group, the listing has brought most values already.
+//! The listing calls [`send`] for each of its pages. That reads several keys at a time, each as a GET would, and sends
+//! their lines in the order of the keys. The sizes in the page tell how much memory to reserve for each read. The page
+//! of a group carries most values already, so those keys need no read.
+//!
+//! Watches and index queries use [`read`] to read their keys in the same way.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,14 +12,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::HeaderMap;
 use rondo_api::push;
-use rondo_coordinator::{Failure, ListAnswer, ListItem, ReadAnswer, Trace};
+use rondo_coordinator::{Failure, ListAnswer, ReadAnswer, Trace};
 use rondo_lines::{Spelling, dump_line};
 use rondo_server::panics::contained;
 use rondo_server::{Reservation, aside};
 use rondo_storage::Key;
-use rondo_storage::index::Search;
 use rondo_storage::store::Selection;
-use rondo_storage::versions::{CausalContext, Object};
+use rondo_storage::versions::{CausalContext, Conflict, Object};
 use tokio::task::JoinHandle;
 
 use crate::admission::Class;
@@ -36,33 +37,40 @@ use crate::routes::kv::{get, registers};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
-/// Maximum number of keys that a dump reads at a time.
+/// The maximum number of keys that a dump reads at a time.
 pub(crate) const CONCURRENT_MAX: usize = 16;
-/// Lines are sent once they have this many bytes, or when the next one is not ready.
+/// Lines are sent once they add up to this many bytes, or when the next one is not ready.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// What the lines have. A client that accepts NDJSON by name gets a dump, as all released ones expect, and any other gets hits.
+/// What the lines contain.
+///
+/// A client that names NDJSON in its `Accept` header gets [a dump](Self::of_dump), as all released clients expect. Any
+/// other client gets [`Self::HITS`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LineForm {
+    /// Whether values keep their exact bytes, or are written for easy reading.
     spelling: Spelling,
     /// Whether a line has the ETag and the context of its key.
     has_version: bool,
 }
 
 impl LineForm {
+    /// The form for search results: readable values, with the ETag and the context that a client needs to update them.
     pub(crate) const HITS: Self = Self { spelling: Spelling::Readable, has_version: true };
 
-    /// A dump, with what the client prefers of hits. Earlier releases ignore `Prefer`, so a client can send it to any node.
+    /// The form for a dump: exact values without versions, unless the `Prefer` header asks otherwise. Earlier releases
+    /// ignore `Prefer`, so a client can send it to any node.
     pub(crate) fn of_dump(headers: &HeaderMap) -> Self {
         let spelling = if prefers(headers, "readable") { Spelling::Readable } else { Spelling::Exact };
         Self { spelling, has_version: prefers(headers, "versions") }
     }
 }
 
-/// A key that is being read. Its line is empty if it has no value any more, or none that a query finds.
+/// A key that is being read. Dropping this cancels the read.
 struct RunningRead {
     bytes: u64,
     has_large_siblings: bool,
+    /// Yields the key's line, which is empty if the key no longer has a value, or no longer matches the index query.
     line: JoinHandle<Result<Vec<u8>, Problem>>,
     _memory: Reservation,
 }
@@ -73,16 +81,19 @@ impl Drop for RunningRead {
     }
 }
 
-/// The lines of one page, on their way to the client.
-struct Lines<'a> {
+/// Collects the lines of one page in the order of their keys, and sends them to the client.
+struct PageSender<'a> {
     pieces: &'a BodySender,
+    /// The oldest read is at the front.
     running: VecDeque<RunningRead>,
-    bytes: u64,
-    out: Vec<u8>,
-    count: usize,
+    /// The expected size of the values in `running`.
+    running_bytes: u64,
+    unsent: Vec<u8>,
+    line_count: usize,
 }
 
-/// Reads these keys and sends their lines. Returns the number of lines, and those that are not sent yet.
+/// Reads the keys of a page and sends their lines. Returns the number of lines, and the last lines, which the caller
+/// still has to send.
 pub(crate) async fn send(
     state: &Arc<HttpState>,
     listing: &ListingRequest,
@@ -90,29 +101,42 @@ pub(crate) async fn send(
     form: LineForm,
     pieces: &BodySender,
 ) -> Result<(usize, Vec<u8>), Stopped> {
-    let mut lines = Lines { pieces, running: VecDeque::new(), bytes: 0, out: Vec::new(), count: 0 };
+    let mut sender =
+        PageSender { pieces, running: VecDeque::new(), running_bytes: 0, unsent: Vec::new(), line_count: 0 };
     let selection = Arc::new(listing.selection().clone());
-    for item @ ListItem { key, .. } in &page.items {
+
+    for item in &page.items {
         let bytes = value_memory(item) as u64;
         let has_large_siblings = ExpectedSiblings::of_versions(item.siblings, item.bytes as usize).is_some();
-        let memory = lines.make_room(state, listing, bytes).await?;
-        // A follower gets only what a read has settled.
-        let envelope = page.envelopes.get(key).filter(|_| !listing.options.is_settled).cloned();
-        let key = Key::new(&listing.bucket, key).map_err(|error| Stopped::Failed(path::refused(error)))?;
-        let (client, trace, selection) = (listing.client.clone(), listing.trace.clone(), selection.clone());
-        let reading = line_of(state.clone(), client, (key, envelope), listing.options, trace, selection, form);
+        let memory = sender.make_room(state, listing, bytes).await?;
+
+        // A client that follows the change feed may only get values from a read that has waited for its repairs.
+        let envelope = if listing.options.is_settled { None } else { page.envelopes.get(&item.key).cloned() };
+        let key = Key::new(&listing.bucket, &item.key).map_err(|error| Stopped::Failed(path::refused(error)))?;
+
+        let reading = line_of(
+            state.clone(),
+            listing.client.clone(),
+            ListedKey { key, envelope },
+            listing.options,
+            listing.trace.clone(),
+            selection.clone(),
+            form,
+        );
         let line = rondo_host::spawn(async { contained("a dump", reading).await? });
-        lines.bytes += bytes;
-        lines.running.push_back(RunningRead { bytes, has_large_siblings, line, _memory: memory });
+
+        sender.running_bytes += bytes;
+        sender.running.push_back(RunningRead { bytes, has_large_siblings, line, _memory: memory });
     }
-    while !lines.running.is_empty() {
-        lines.next().await?;
+
+    while !sender.running.is_empty() {
+        sender.finish_oldest().await?;
     }
-    Ok((lines.count, lines.out))
+    Ok((sender.line_count, sender.unsent))
 }
 
-impl Lines<'_> {
-    /// Sends earlier lines until a value of this size may be read.
+impl PageSender<'_> {
+    /// Finishes earlier reads until a value of this size may be read. Returns the memory for it.
     async fn make_room(
         &mut self,
         state: &HttpState,
@@ -120,99 +144,137 @@ impl Lines<'_> {
         bytes: u64,
     ) -> Result<Reservation, Stopped> {
         loop {
-            let fits_window = self.running.is_empty() || self.bytes + bytes <= state.shared.budget.window() as u64;
+            // The window is how many bytes of values one request may work on at a time. A single value may exceed it.
+            let fits_window =
+                self.running.is_empty() || self.running_bytes + bytes <= state.shared.budget.window() as u64;
             if fits_window
                 && self.running.len() < CONCURRENT_MAX
                 && let Some(memory) = listing.reserve_value(state, bytes, self.running.len())
             {
                 return Ok(memory);
             }
-            self.next().await?;
+
+            self.finish_oldest().await?;
         }
     }
 
-    /// Waits for the line of the first key that is being read.
-    async fn next(&mut self) -> Result<(), Stopped> {
-        let Some(RunningRead { line, has_large_siblings, .. }) = self.running.front_mut() else { return Ok(()) };
-        let is_sent_alone = *has_large_siblings;
-        if !self.out.is_empty() && (self.out.len() >= PIECE_BYTES || is_sent_alone || !line.is_finished()) {
-            let piece = std::mem::take(&mut self.out);
+    /// Waits for the oldest read, and adds its line to the output.
+    async fn finish_oldest(&mut self) -> Result<(), Stopped> {
+        let Some(oldest) = self.running.front_mut() else { return Ok(()) };
+        let is_sent_alone = oldest.has_large_siblings;
+
+        let should_flush = self.unsent.len() >= PIECE_BYTES || is_sent_alone || !oldest.line.is_finished();
+        if should_flush && !self.unsent.is_empty() {
+            let piece = std::mem::take(&mut self.unsent);
             self.pieces.send(piece.into()).await.map_err(|_| Stopped::Gone)?;
         }
-        // A read can wait long for the limits of its bucket or token.
+
+        // A read can wait a long time for the rate limits of its bucket or token, so notice a disconnect meanwhile.
         let line = tokio::select! {
-            line = line => line.expect("a read is contained").map_err(Stopped::Failed)?,
+            line = &mut oldest.line => line.expect("a read is contained").map_err(Stopped::Failed)?,
             () = self.pieces.closed() => return Err(Stopped::Gone),
         };
-        let read = self.running.pop_front();
-        self.bytes -= read.as_ref().map_or(0, |read| read.bytes);
-        self.count += usize::from(!line.is_empty());
+
+        // `finished` holds the read's memory until this function returns.
+        let finished = self.running.pop_front();
+        if let Some(read) = &finished {
+            self.running_bytes -= read.bytes;
+        }
+        if !line.is_empty() {
+            self.line_count += 1;
+        }
+
         if is_sent_alone && !line.is_empty() {
-            // The memory stays reserved meanwhile. Otherwise each slow client would keep a copy of the siblings.
+            // Keep the memory reserved until the line is gone. Otherwise each slow client would keep an uncounted copy
+            // of the siblings.
             stream::send_line_and_wait(self.pieces, line).await?;
-        } else if self.out.is_empty() {
-            self.out = line;
+        } else if self.unsent.is_empty() {
+            self.unsent = line;
         } else {
-            self.out.extend_from_slice(&line);
+            self.unsent.extend_from_slice(&line);
         }
         Ok(())
     }
 }
 
+/// A key of a page.
+struct ListedKey {
+    key: Key,
+    /// The key's encoded object, if the page carries it.
+    envelope: Option<Bytes>,
+}
+
+/// Reads a key, unless the page carries its object, and renders its line. Large values are rendered on another thread.
 async fn line_of(
     state: Arc<HttpState>,
     client: Client,
-    (key, envelope): (Key, Option<Bytes>),
+    ListedKey { key, envelope }: ListedKey,
     options: RequestOptions,
     trace: Option<Arc<Trace>>,
     selection: Arc<Selection>,
     form: LineForm,
 ) -> Result<Vec<u8>, Problem> {
-    let (asked, read) = match envelope.and_then(|envelope| Object::decode(&envelope).ok()) {
-        Some(listed) => admitted(&state, &client, &key, options, listed).await?,
+    let (request, read) = match envelope.and_then(|envelope| Object::decode(&envelope).ok()) {
+        Some(listed) => admit_listed(&state, &client, &key, options, listed).await?,
         None => fetch(&state, &client, &key, options, None, trace).await?,
     };
-    let (bucket, now_us) = (state.service().bucket(key.bucket()), state.service().wall_us());
-    let bytes = read.object.values_bytes();
-    let line = move || {
+
+    let bucket = state.service().bucket(key.bucket());
+    let now_us = state.service().wall_us();
+
+    let line = aside(read.object.values_bytes(), move || {
         let object: &Object = &read.object;
-        // The key may have been written since the query found it.
-        let (order, moment) = (selection.order, (now_us, bucket.conflict));
-        let is_hit = |search: &Search| search.evaluate(search.reduce(object.clone(), order), order, moment).is_some();
-        if !selection.search.as_deref().is_none_or(is_hit) {
+        if !still_matches(&selection, object, now_us, bucket.conflict) {
             return Vec::new();
         }
+
         let mut line = dump_line(&key, object, bucket.conflict, bucket.blind_put, now_us, form.spelling);
-        if let Some(etag) = object.etag(now_us, bucket.conflict).filter(|_| form.has_version) {
-            add_version(&mut line, etag.as_str(), &get::context_of(&state, &asked, &read, now_us));
+        if form.has_version
+            && let Some(etag) = object.etag(now_us, bucket.conflict)
+        {
+            let context = get::context_of(&state, &request, &read, now_us);
+            add_version(&mut line, etag.as_str(), &context);
         }
         line
-    };
-    Ok(aside(bytes, line).await)
+    });
+    Ok(line.await)
 }
 
-/// Counts an object from a listing towards the limits of the bucket and the client, like one that was read.
-async fn admitted(
+/// Whether an object still matches the listing's index query, if there is one. The key may have been written since the
+/// query found it.
+fn still_matches(selection: &Selection, object: &Object, now_us: u64, conflict: Conflict) -> bool {
+    let Some(search) = &selection.search else { return true };
+
+    let row = search.reduce(object.clone(), selection.order);
+    search.evaluate(row, selection.order, (now_us, conflict)).is_some()
+}
+
+/// Treats an object that came with the page as if it had been read: counts it towards the limits of the bucket and the
+/// client, and prepares it as a read would.
+async fn admit_listed(
     state: &HttpState,
     client: &Client,
     key: &Key,
     options: RequestOptions,
     object: Object,
 ) -> Result<(ObjectRequest, ReadAnswer), Problem> {
-    let asked = ObjectRequest::of_many(state, client, key.clone(), options).await?;
-    // The listing does not tell how many replicas have it, so its context is the one that is safe for any number.
-    let (object, n, now_us) = (Box::new(object), asked.bucket.n.get(), state.service().wall_us());
-    let mut read = ReadAnswer { object, acks: 0, n, sloppy: false, is_unanimous: false, store: None };
+    let request = ObjectRequest::of_many(state, client, key.clone(), options).await?;
+    let now_us = state.service().wall_us();
+
+    // The page does not tell how many replicas have the object. Assuming none gives a context that is always safe.
+    let n = request.bucket.n.get();
+    let mut read = ReadAnswer { object: Box::new(object), acks: 0, n, sloppy: false, is_unanimous: false, store: None };
     read.withhold_expired(now_us, None);
-    if asked.bucket.is_linearizable() {
+    if request.bucket.is_linearizable() {
         registers::narrow_context(&mut read.object, now_us);
     }
     read.object.render();
-    asked.note_bytes(state, || read.object.values_bytes());
-    Ok((asked, read))
+
+    request.note_bytes(state, || read.object.values_bytes());
+    Ok((request, read))
 }
 
-/// Puts the two members before the end of a line.
+/// Inserts the members `etag` and `context` before the closing brace of a line.
 fn add_version(line: &mut Vec<u8>, etag: &str, context: &str) {
     let end = line.split_off(line.len() - b"}\n".len());
     for (name, text) in [("etag", etag), ("context", context)] {
@@ -222,8 +284,11 @@ fn add_version(line: &mut Vec<u8>, etag: &str, context: &str) {
     line.extend(end);
 }
 
-/// Reads one of many keys. Waits for the limits of the bucket and the client, and tries again after a failure.
-/// The answer has the writes of `reported`, unless no replica that answers has them.
+/// Reads one of the many keys of a request. Unlike a GET, it waits for the rate limits of the bucket and the client
+/// instead of being refused, and retries after a failure.
+///
+/// `reported` names the writes that a watch has learnt of. The object includes them, unless no replica that responds
+/// has them.
 pub(crate) async fn read(
     state: &HttpState,
     client: &Client,
@@ -232,9 +297,11 @@ pub(crate) async fn read(
     reported: Option<&CausalContext>,
     trace: Option<Arc<Trace>>,
 ) -> Result<Object, Problem> {
-    Ok(*fetch(state, client, key, options, reported, trace).await?.1.object)
+    let (_, read) = fetch(state, client, key, options, reported, trace).await?;
+    Ok(*read.object)
 }
 
+/// Like [`read`], but also returns the request and the rest of its result, from which a context can be made.
 async fn fetch(
     state: &HttpState,
     client: &Client,
@@ -243,27 +310,42 @@ async fn fetch(
     reported: Option<&CausalContext>,
     trace: Option<Arc<Trace>>,
 ) -> Result<(ObjectRequest, ReadAnswer), Problem> {
-    let attempt = |options: RequestOptions| {
-        let trace = trace.clone();
-        async move {
-            let mut asked = ObjectRequest::of_many(state, client, key.clone(), options).await?;
-            let (_admitted, mut timing) = (state.admit(Class::Request, client)?, RequestTiming::of(trace));
-            asked.context = reported.filter(|_| !asked.bucket.is_linearizable()).cloned();
-            let mut read = get::fetch(state, &asked, &mut timing).await;
-            if matches!(read, Err(Failure::ContextNotReached)) {
-                (asked.context, asked.deadline) = (None, state.service().now() + options.timeout);
-                read = get::fetch(state, &asked, &mut timing).await;
-            }
-            match read {
-                Ok(read) => Ok((asked, read)),
-                Err(failure) => Err(failed(state, failure, &asked, RequestKind::Read)),
-            }
-        }
-    };
+    let attempt = |options| fetch_once(state, client, key, options, reported, trace.clone());
+
+    // Within a group, a majority is only preferred. It gets one attempt, and then the bucket's own R is enough.
     if let Some(preferred) = options.preferred()
         && let Ok(read) = attempt(preferred).await
     {
         return Ok(read);
     }
     retried(|| attempt(options)).await
+}
+
+async fn fetch_once(
+    state: &HttpState,
+    client: &Client,
+    key: &Key,
+    options: RequestOptions,
+    reported: Option<&CausalContext>,
+    trace: Option<Arc<Trace>>,
+) -> Result<(ObjectRequest, ReadAnswer), Problem> {
+    let mut request = ObjectRequest::of_many(state, client, key.clone(), options).await?;
+    let _admitted = state.admit(Class::Request, client)?;
+    let mut timing = RequestTiming::of(trace);
+
+    // A read with a context succeeds only if it finds the writes of that context.
+    request.context = if request.bucket.is_linearizable() { None } else { reported.cloned() };
+    let mut read = get::fetch(state, &request, &mut timing).await;
+
+    // If no replica that responds has those writes, settle for what the replicas do have.
+    if matches!(read, Err(Failure::ContextNotReached)) {
+        request.context = None;
+        request.deadline = state.service().now() + options.timeout;
+        read = get::fetch(state, &request, &mut timing).await;
+    }
+
+    match read {
+        Ok(read) => Ok((request, read)),
+        Err(failure) => Err(failed(state, failure, &request, RequestKind::Read)),
+    }
 }

@@ -1,48 +1,49 @@
-//! `GET /v1/kv/{bucket}`: the keys of a bucket, as a page or as a stream of all.
+//! `GET /v1/kv/{bucket}`: lists the keys of a bucket, or queries one of its indexes.
+//!
+//! The coordinator delivers keys a *page* at a time. The response takes one of three forms:
+//!
+//! - One page as JSON, with a cursor for the next page. This is the default.
+//! - A *stream* of all pages as newline-delimited JSON, if the client accepts that type or asks for `values=true`.
+//! - The number of keys, with `count=true`.
+//!
+//! The first page is always read before the response begins, so it decides the status and the headers.
+//!
+//! This file checks the request and chooses the form. `scope` and `search` parse the parameters, `pages` reads the
+//! pages, and `response` renders them. `watched` handles `watch=true`, and `hits` the extra steps of an index query.
+//! Bulk deletes use a [`ListingRequest`] too, to find their keys.
 
 mod count;
 mod hits;
 pub(super) mod memory;
+mod pages;
+mod response;
 mod scope;
 mod search;
+mod watched;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
-use http_body_util::{Either, Full};
+use http_body_util::Either;
 use parking_lot::Mutex;
-use rondo_api::listing::{Item, Page};
-use rondo_coordinator::{
-    ConsistencyLevel, Failure, ListAnswer, ListItem, ListRequest, ListVotes, Now, QueryProgress, QuorumKind, Trace,
-};
-use rondo_ring::KeyGroup;
-use rondo_server::{Reservation, Subscription, WatchPosition};
+use rondo_coordinator::{ListVotes, Now, QueryProgress, Trace};
+use rondo_server::Reservation;
 use rondo_storage::store::Selection;
-use rondo_text::counted;
-use serde::Serialize;
 
-use crate::admission::backlog::Work;
-use crate::admission::{Class, Permit, Reason, budget};
 use crate::auth::access::Client;
-use crate::problem::{Kind, Problem};
+use crate::problem::Problem;
 use crate::request::params::{self, RequestOptions, RondoHeaders};
 use crate::request::query::{Query, SupportedParams};
-use crate::request::retry::retried;
 use crate::request::{content_negotiation, path};
 use crate::router::{Body, json};
 use crate::routes::Call;
 use crate::routes::bulk::dump::LineForm;
-use crate::routes::bulk::stream::{self, BodySender, NDJSON, Stopped, push_line};
-use crate::routes::bulk::{dump, watch};
+use crate::routes::bulk::stream::{self, NDJSON};
 use crate::routes::kv::objects;
-use crate::routes::kv::objects::answered;
-use crate::routes::kv::siblings::rfc3339;
 use crate::state::HttpState;
-use crate::telemetry::request_timing::RequestTiming;
-use memory::LATER_PATIENCE;
-use scope::Scope;
+pub(super) use pages::Paging;
+use response::StreamGuards;
+use scope::ListingScope;
 pub(crate) use scope::check_upgraded;
 
 const PARAMS: SupportedParams = SupportedParams {
@@ -68,135 +69,117 @@ const PARAMS: SupportedParams = SupportedParams {
 };
 const WATCH_ID: HeaderName = HeaderName::from_static("rondo-watch-id");
 const SKIPPED: HeaderName = HeaderName::from_static("rondo-skipped");
-/// No log reaches back to this id, so a watch after it begins with a gap.
-const ID_OF_A_GAP: u64 = 1;
-const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 10_000;
-/// Number of keys that a stream reads and holds at a time.
-const STREAM_PAGE: usize = 1_000;
-/// Usual size of what a client sees of a key.
+/// The usual size of one key's entry in the response.
 const ITEM_BYTES: usize = 128;
 
-/// The options of a listing, which all its pages share.
+/// A checked listing: the options and the state that all its pages share.
 pub(crate) struct ListingRequest {
     pub(crate) bucket: String,
-    scope: Scope,
+    scope: ListingScope,
+    /// The `limit` parameter: the maximum number of keys in the whole response.
     limit: Option<usize>,
-    /// Set if a stream has the values too.
+    /// Set if the response is a stream that includes the values.
     values: Option<LineForm>,
     pub(crate) options: RequestOptions,
     /// The trace that every page's requests carry to the other nodes.
     pub(crate) trace: Option<Arc<Trace>>,
     pub(crate) client: Client,
-    /// Whether the request reads or deletes the values of the keys.
+    /// Whether the request goes on to read or delete the values of the keys, and so needs memory for them.
     pub(crate) loads_values: bool,
     /// A time before the first page was requested.
     began: Now,
-    /// What a query remembers of the earlier pages of its response.
+    /// What an index query remembers of the earlier pages of its response.
     progress: Mutex<Option<Arc<QueryProgress>>>,
-    /// For the present page.
+    /// The memory reserved for the current page.
     memory: Arc<Reservation>,
 }
 
-/// A folder in a stream.
-#[derive(Serialize)]
-struct Folder<'a> {
-    folder: &'a str,
-}
-
-/// The last line of a stream.
-#[derive(Serialize)]
-struct StreamEnd {
-    end: bool,
-    count: usize,
-    /// The cursor for the remaining keys, if the limit ended the stream.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    next: Option<String>,
-    /// The id from which a watch goes on. Not in a dump, which a batch must take back.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    watch_id: Option<String>,
-    /// See [`Count::exact`](rondo_api::listing::Count::exact).
-    #[serde(skip_serializing_if = "Option::is_none")]
-    exact: Option<bool>,
-}
-
-fn shown(item: &ListItem) -> Item<'_> {
-    let ListItem { key, etag, siblings, bytes, modified_us, .. } = item;
-    let (key, etag) = (key[..].into(), etag.as_str().into());
-    Item { key, etag, siblings: *siblings, bytes: *bytes, modified: rfc3339(*modified_us) }
-}
-
-/// The first page decides the status. A stream continues with further pages.
+/// Handles a listing or an index query.
 pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     let Call { state, parts, rest, id, timing, permit, .. } = call;
-    let (bucket, client, admitted) = (path::bucket(rest)?, Client::of(&parts.extensions), std::mem::take(permit));
+    let bucket = path::bucket(rest)?;
+    let client = Client::of(&parts.extensions);
+    let admitted = std::mem::take(permit);
+
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     params::refuse_metadata(&parts.headers)?;
     let headers = RondoHeaders::read(&parts.headers)?.of_listing()?;
     state.admit_to(&bucket, &client)?;
-    let mut asked = ListingRequest::new(state, client, bucket, &query, &headers, timing.trace.clone())?;
-    let (is_count, with_values) = (count::is_wanted(&query)?, query.has("values"));
-    let form = if accepts_lines(&parts.headers) { LineForm::of_dump(&parts.headers) } else { LineForm::HITS };
-    asked.values = with_values.then_some(form);
-    asked.loads_values = with_values;
-    let as_lines = accepts_lines(&parts.headers) || with_values;
-    let is_watched = query.has("watch") || asked.scope.watch_id.is_some();
-    let mut asked = if with_values || is_watched { asked.with_a_majority(state) } else { asked };
-    // From now on the replicas note the writes, and keep them for a while after each page.
-    let group = asked.scope.selection.group(&asked.bucket).map(KeyGroup::token);
-    let watched = if is_watched { Some(watch::subscribe(state, &asked.bucket, group).await?) } else { None };
-    // A provisional id leads to a gap. The id in a cursor may not, so its pages must be as safe as the first one was.
-    let has_feed_id = asked.scope.watch_id.is_some_and(|id| WatchPosition::of_id(id).is_from_feed());
-    // A follower may go on from an older id than that of its listing. So only one that asks for it gets less than a majority.
-    let names_its_quorum = headers.r.or(headers.quorum).is_some() || query.has("r") || query.has("quorum");
-    let is_lenient = names_its_quorum && !has_feed_id;
-    if watched.as_ref().is_some_and(|watched| !(is_lenient && watched.is_provisional())) {
-        asked.options = asked.options.for_follower(&state.service().bucket(&asked.bucket));
+    let mut listing = ListingRequest::new(state, client, bucket, &query, &headers, timing.trace.clone())?;
+
+    let is_count = count::is_wanted(&query)?;
+    let with_values = query.has("values");
+    let accepts_ndjson = accepts_lines(&parts.headers);
+    let is_stream = accepts_ndjson || with_values;
+    let is_watched = query.has("watch") || listing.scope.watch_id.is_some();
+
+    if with_values {
+        let form = if accepts_ndjson { LineForm::of_dump(&parts.headers) } else { LineForm::HITS };
+        listing.values = Some(form);
+        listing.loads_values = true;
     }
-    asked.scope.watch_id = asked.scope.watch_id.or(watched.as_ref().map(|watched| watched.id));
-    let preferred_r = asked.options.preferred_r;
-    let first = asked.first_hits(state, as_lines || is_count, timing).await?;
-    if is_watched && asked.needs_a_gap(state, preferred_r, first.votes) {
-        asked.scope.watch_id = Some(ID_OF_A_GAP);
+    if with_values || is_watched {
+        listing = listing.with_a_majority(state);
     }
-    let watch_id = asked.scope.watch_id;
-    let (skipped, votes) = (asked.count_skipped(state, &first).await?, first.votes);
-    let mut response = match as_lines {
-        _ if is_count => json(&asked.count(state, first, skipped).await?).map(Either::Left),
-        false => asked.json(&asked.refilled(state, first).await, skipped),
-        true => {
-            let (pieces, response) = stream::lines();
-            if parts.method == Method::GET {
-                stream::spawn(
-                    pieces.clone(),
-                    id,
-                    asked.stream(state.clone(), first, pieces, id.to_owned(), (admitted, watched)),
-                );
-            }
-            response
+    let subscription = if is_watched { Some(listing.prepare_watch(state, &query, &headers).await?) } else { None };
+
+    // Reading the first page clears `preferred_r`.
+    let preferred_r = listing.options.preferred_r;
+    let paging = if is_stream || is_count { Paging::AllPages } else { Paging::OnePage };
+    let first = listing.first_page_once_indexed(state, paging, timing).await?;
+
+    let votes = first.votes;
+    if is_watched {
+        listing.force_gap_if_incomplete(state, preferred_r, votes);
+    }
+    let watch_id = listing.scope.watch_id;
+    let skipped = listing.count_skipped(state, &first).await?;
+
+    let mut response = if is_count {
+        let count = listing.count(state, first, skipped).await?;
+        json(&count).map(Either::Left)
+    } else if is_stream {
+        let (pieces, response) = stream::lines();
+
+        // A HEAD request gets only the headers.
+        if parts.method == Method::GET {
+            let guards = StreamGuards { _admitted: admitted, _subscription: subscription };
+            stream::spawn(pieces.clone(), id, listing.stream(state.clone(), first, pieces, id.to_owned(), guards));
         }
+        response
+    } else {
+        let page = listing.refilled(state, first).await;
+        listing.page_response(&page, skipped)
     };
+
     add_votes(response.headers_mut(), votes);
-    response.headers_mut().extend(watch_id.map(|id| (WATCH_ID, HeaderValue::from(id))));
-    response.headers_mut().extend(skipped.map(|count| (SKIPPED, HeaderValue::from(count))));
+    if let Some(watch_id) = watch_id {
+        response.headers_mut().insert(WATCH_ID, HeaderValue::from(watch_id));
+    }
+    if let Some(skipped) = skipped {
+        response.headers_mut().insert(SKIPPED, HeaderValue::from(skipped));
+    }
     Ok(response)
 }
 
-/// Adds `Rondo-Quorum`, and for a group `Rondo-Acks`.
+/// Adds `Rondo-Quorum`, and for the listing of a group also `Rondo-Acks`. Only such a listing has `votes`.
 pub(crate) fn add_votes(headers: &mut HeaderMap, votes: Option<ListVotes>) {
-    headers.insert(objects::QUORUM, objects::kind(votes.is_some_and(|votes| votes.sloppy)));
-    headers.extend(votes.map(|votes| (objects::ACKS, objects::acks(votes.acks, votes.n))));
+    let is_sloppy = votes.is_some_and(|votes| votes.sloppy);
+    headers.insert(objects::QUORUM, objects::kind(is_sloppy));
+
+    if let Some(votes) = votes {
+        headers.insert(objects::ACKS, objects::acks(votes.acks, votes.n));
+    }
 }
 
-/// What a stream holds until it ends.
-type Kept = (Permit, Option<Subscription>);
-
+/// Whether the `Accept` header names newline-delimited JSON. A wildcard does not count.
 fn accepts_lines(headers: &HeaderMap) -> bool {
     content_negotiation::ranges(headers).any(|(essence, weight)| weight > 0 && essence.eq_ignore_ascii_case(NDJSON))
 }
 
 impl ListingRequest {
-    /// Checks the parameters and headers. Those that a route does not support are absent.
+    /// Checks the parameters and headers. The caller has already refused those that its route does not support.
     pub(crate) fn new(
         state: &HttpState,
         client: Client,
@@ -207,9 +190,10 @@ impl ListingRequest {
     ) -> Result<Self, Problem> {
         let properties = state.service().bucket(&bucket);
         let options = headers.request_options(query, &properties, state.limits())?;
-        let scope = Scope::read(&bucket, &properties, query, state.service().wall_us())?;
-        let limit = query.get("limit").map(limit).transpose()?;
+        let scope = ListingScope::read(&bucket, &properties, query, state.service().wall_us())?;
+        let limit = query.get("limit").map(parse_limit).transpose()?;
         check_upgraded(&*state.view()?, query, "reverse")?;
+
         let memory = Arc::new(state.reservation(&client));
         let began = state.service().now();
         Ok(Self {
@@ -227,7 +211,9 @@ impl ListingRequest {
         })
     }
 
-    /// Raises R to a majority, so that no acknowledged key is missing if the bucket has a lower one. A group only prefers that.
+    /// Raises R to a majority, so that no acknowledged key is missing even if the bucket has a lower R.
+    ///
+    /// The listing of a group must be served whenever a GET would be, so it only prefers a majority.
     pub(crate) fn with_a_majority(mut self, state: &HttpState) -> Self {
         let bucket = state.service().bucket(&self.bucket);
         self.options = match self.scope.selection.group_after(&self.bucket, self.scope.after.as_deref()) {
@@ -237,238 +223,31 @@ impl ListingRequest {
         self
     }
 
-    /// Maximum number of keys of the next page, after `count` keys in earlier ones.
-    fn page_limit(&self, as_lines: bool, count: usize) -> usize {
-        match (as_lines, self.limit) {
-            (false, limit) => limit.unwrap_or(LIMIT_DEFAULT),
-            (true, None) => STREAM_PAGE,
-            (true, Some(limit)) => STREAM_PAGE.min(limit - count),
-        }
-    }
-
-    /// Reads the first page, and records how long that took. Only this page is refused if too many wait: a stream that has
-    /// begun goes on.
-    pub(crate) async fn first_page(
-        &mut self,
-        state: &HttpState,
-        as_lines: bool,
-        timing: &mut RequestTiming,
-    ) -> Result<ListAnswer, Problem> {
-        let (began, limit) = (state.service().now(), self.page_limit(as_lines, 0));
-        let deadline = began + self.options.timeout;
-        self.began = began;
-        let turn = state.admit(Class::Page(Work { bytes: ITEM_BYTES * limit, now: began, deadline }), &self.client)?;
-        let mut request = self.request(state, self.scope.after.clone(), limit, deadline);
-        self.reserve_page(state, &mut request, self.options.timeout / 2).await?;
-        state.service().wait_for_page(self.options.timeout).await;
-        let first = self.list_first(state, request).await;
-        turn.complete(&first, state.service().now());
-        timing.quorum = Some(state.service().now().saturating_sub(began));
-        let first = first.map_err(|failure| failed(&failure, self.options.timeout))?;
-        self.hold_page(&first, deadline.saturating_sub(state.service().now())).await?;
-        self.confirmed(state, first).await
-    }
-
-    /// Lists with the preferred R, or else with that of the request. The headers tell the client what the first page has got, so
-    /// the rest of the response must get no less.
-    async fn list_first(&mut self, state: &HttpState, mut request: ListRequest) -> Result<ListAnswer, Failure> {
-        let service = state.service();
-        request.now_us = service.wall_us();
-        if let Some(RequestOptions { r, quorum, timeout, .. }) = self.options.preferred() {
-            let deadline = request.deadline.min(service.now() + timeout);
-            let preferred = ListRequest { r, quorum, deadline, ..request.clone() };
-            if let Ok(page) = service.list(preferred, self.trace.clone()).await {
-                self.options = RequestOptions { r, preferred_r: None, quorum, ..self.options };
-                return Ok(page);
-            }
-        }
-        let page = service.list(request, self.trace.clone()).await?;
-        self.options.preferred_r = None;
-        if page.votes.is_some_and(|votes| !votes.sloppy) {
-            self.options.quorum = QuorumKind::Strict;
-        }
-        Ok(page)
-    }
-
-    /// Whether the first page may lack an earlier write, which no watch from now on would report. With kept changes, the id of
-    /// such a page is provisional, and leads to a gap anyway.
-    fn needs_a_gap(&self, state: &HttpState, preferred_r: Option<ConsistencyLevel>, votes: Option<ListVotes>) -> bool {
-        let bucket = state.service().bucket(&self.bucket);
-        let Some(votes) = votes.filter(|_| bucket.keep_changes.is_none()) else { return false };
-        let lacks_majority = preferred_r.is_some_and(|r| r != self.options.r);
-        let meets_every_write = bucket.w.count(bucket.n).is_some_and(|w| votes.acks + w > votes.n);
-        votes.sloppy || lacks_majority && !meets_every_write
-    }
-
-    /// Reads the page after this key, for a stream that has no limit.
-    pub(crate) async fn next_page(&self, state: &HttpState, after: &str) -> Result<ListAnswer, Problem> {
-        self.page(state, after, STREAM_PAGE).await
-    }
-
-    /// Reads a later page of the response. A query needs its [progress](Self::note_progress).
-    async fn page(&self, state: &HttpState, after: &str, limit: usize) -> Result<ListAnswer, Problem> {
-        let mut request = self.request(state, Some(after.to_owned()), limit, Now::ZERO);
-        request.progress = self.progress.lock().clone();
-        self.reserve_page(state, &mut request, LATER_PATIENCE).await?;
-        // Otherwise streams would fill the queue that new listings wait for.
-        state.service().wait_for_page(self.options.timeout).await;
-        self.client.confirm(state)?;
-        request.deadline = state.service().now() + self.options.timeout;
-        request.now_us = state.service().wall_us();
-        let page = state.service().list(request, self.trace.clone()).await;
-        if matches!(page, Err(Failure::QueryTooOld)) {
-            self.start_over(state);
-        }
-
-        let page = page.map_err(|failure| failed(&failure, self.options.timeout))?;
-        self.hold_page(&page, LATER_PATIENCE).await?;
-        self.confirmed(state, page).await
-    }
-
-    /// The keys and their order.
+    /// Which keys are listed, and in which order.
     pub(crate) fn selection(&self) -> &Selection {
         &self.scope.selection
     }
 
-    fn request(&self, state: &HttpState, after: Option<String>, limit: usize, deadline: Now) -> ListRequest {
-        let service = state.service();
-        let bucket = service.bucket(&self.bucket);
-        ListRequest {
-            bucket: self.bucket.clone(),
-            selection: self.scope.selection.clone(),
-            only_siblings: self.scope.only_siblings,
-            after,
-            progress: None,
-            limit,
-            n: bucket.first_n(),
-            r: service.level(&self.bucket, &bucket, self.options.r),
-            quorum: if bucket.is_linearizable() { QuorumKind::Strict } else { self.options.quorum },
-            conflict: bucket.conflict,
-            now_us: service.wall_us(),
-            deadline,
-        }
-    }
-
-    fn json(&self, page: &ListAnswer, skipped: Option<usize>) -> Response<Body> {
-        let next = page.next.as_ref().map(|key| self.cursor(key));
-        let mut body = Vec::with_capacity(ITEM_BYTES * page.items.len());
-        let folders = (!self.scope.selection.delimiter.is_empty()).then_some(page.folders[..].into());
-        let items = page.items.iter().map(shown).collect();
-        push_line(&mut body, &Page { items, folders, next, watch_id: self.watch_id(), skipped });
-        let mut response = Response::new(Either::Left(Full::new(budget::until_sent(self.memory.clone(), body))));
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        response
-    }
-
-    /// Sends all pages. Each one is read while the client receives the one before. Stops when the client is gone.
-    async fn stream(self, state: Arc<HttpState>, first: ListAnswer, pieces: BodySender, id: String, _kept: Kept) {
-        let mut last = Vec::new();
-        match self.send_pages(&state, first, &pieces).await {
-            Ok(lines) => last = lines,
-            Err(Stopped::Failed(problem)) => stream::push_error(&mut last, &problem, &id),
-            Err(Stopped::Gone) => return,
-        }
-        // An error means that the client is gone.
-        drop(pieces.send(budget::until_sent(self.memory, last)).await);
-    }
-
-    /// Sends all lines but the last ones, which it returns.
-    async fn send_pages(
-        &self,
-        state: &Arc<HttpState>,
-        mut page: ListAnswer,
-        pieces: &BodySender,
-    ) -> Result<Vec<u8>, Stopped> {
-        let (mut listed, mut count) = (0, 0);
-        loop {
-            let (sent, mut lines) = match self.values {
-                Some(form) => dump::send(state, self, &page, form, pieces).await?,
-                None => (page.entries(), self.lines_of(&page)),
-            };
-            count += sent;
-
-            // A hit can stop matching before its value is read. The next one takes its place, so that a top ten has ten keys.
-            let is_dump = self.values.is_some() && self.scope.selection.search.is_none();
-            listed += if is_dump { page.items.len() } else { sent };
-            let full = self.limit.is_some_and(|limit| listed >= limit);
-            let next = match page.next.take() {
-                Some(next) if !full => next,
-                next => {
-                    let next = next.map(|key| self.cursor(&key));
-                    let watch_id = self.watch_id().filter(|_| self.values.is_none());
-                    push_line(&mut lines, &StreamEnd { end: true, count, next, watch_id, exact: self.exact() });
-                    return Ok(lines);
-                }
-            };
-
-            // The page must not outlast its reservation.
-            self.note_progress(state, &page);
-            drop(page);
-            pieces.send(lines.into()).await.map_err(|_| Stopped::Gone)?;
-
-            let limit = self.page_limit(true, listed);
-            page = retried(|| self.page(state, &next, limit)).await.map_err(Stopped::Failed)?;
-        }
-    }
-
+    /// The cursor with which a client continues after this key.
     fn cursor(&self, key: &str) -> String {
         self.scope.cursor(&self.bucket, key)
     }
-
-    fn watch_id(&self) -> Option<String> {
-        self.scope.watch_id.map(|id| id.to_string())
-    }
-
-    /// The lines of the keys and the folders, in the order of the listing.
-    fn lines_of(&self, page: &ListAnswer) -> Vec<u8> {
-        let (mut lines, mut folders) =
-            (Vec::with_capacity(ITEM_BYTES * page.entries()), page.folders.iter().peekable());
-        for item in &page.items {
-            let is_earlier = |folder: &&String| self.scope.selection.order.compare(*folder, &item.key).is_lt();
-            while let Some(folder) = folders.next_if(is_earlier) {
-                push_line(&mut lines, &Folder { folder });
-            }
-            push_line(&mut lines, &shown(item));
-        }
-        folders.for_each(|folder| push_line(&mut lines, &Folder { folder }));
-        lines
-    }
 }
 
-fn limit(text: &str) -> Result<usize, Problem> {
-    let digits = text.bytes().all(|byte| byte.is_ascii_digit());
-    let limit = text.parse().ok().filter(|limit| digits && (1..=LIMIT_MAX).contains(limit));
-    limit.ok_or_else(|| Problem::parameter("limit", text, "1 to 10000"))
-}
+fn parse_limit(text: &str) -> Result<usize, Problem> {
+    // `parse` alone would accept a leading plus sign.
+    let has_only_digits = text.bytes().all(|byte| byte.is_ascii_digit());
 
-fn failed(failure: &Failure, timeout: Duration) -> Problem {
-    match *failure {
-        Failure::Unavailable { required, acked, n, .. } => {
-            let replicas = counted(required, "required replica", "required replicas");
-            let detail = format!("for some keys, only {acked} of {replicas} can be reached");
-            Problem::new(Kind::Unavailable, detail).counting(required, acked, n)
-        }
-        Failure::TimedOut { required, acked, n, .. } => {
-            let after = timeout.as_millis();
-            let detail = format!("after {after} ms, only {} for some keys", answered(acked, required));
-            Problem::new(Kind::TimedOut, detail).counting(required, acked, n)
-        }
-        Failure::IndexBuilding(percent) => {
-            let detail = format!("too few replicas have finished building the index; the slowest is at {percent} %");
-            Problem::new(Kind::IndexBuilding, detail).member("progress", &percent)
-        }
-        Failure::QueryTooOld => {
-            let detail =
-                "too few replicas remember which keys have moved within the index since this query began; try again";
-            Problem::new(Kind::Unavailable, detail)
-        }
-        _ => Problem::new(Kind::Refused(Reason::Queues), "too many requests in flight; the request was not started"),
+    match text.parse() {
+        Ok(limit @ 1..=LIMIT_MAX) if has_only_digits => Ok(limit),
+        _ => Err(Problem::parameter("limit", text, "1 to 10000")),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::problem::Kind;
     use http::header::ACCEPT;
 
     #[test]
@@ -482,9 +261,9 @@ mod tests {
 
     #[test]
     fn limits_are_digits_in_their_range() {
-        assert_eq!((limit("1").unwrap(), limit("10000").unwrap()), (1, 10_000));
+        assert_eq!((parse_limit("1").unwrap(), parse_limit("10000").unwrap()), (1, 10_000));
         for bad in ["0", "10001", "-1", "+1", "1e3", "x", "99999999999999999999"] {
-            assert_eq!(limit(bad).unwrap_err().kind(), Kind::BadParameter, "{bad}");
+            assert_eq!(parse_limit(bad).unwrap_err().kind(), Kind::BadParameter, "{bad}");
         }
     }
 }

@@ -1,4 +1,7 @@
-//! The record of a delete of many keys, in the audit log and in the event history.
+//! Records a bulk delete in the audit log and in the event history, so that an operator can find out who deleted which
+//! keys.
+//!
+//! The delete's task makes the record, because the result is known only long after the response has begun.
 
 use std::sync::Arc;
 
@@ -10,20 +13,23 @@ use crate::request::query::Query;
 use crate::state::HttpState;
 
 /// Who deletes which keys.
-pub(super) struct Record {
-    /// `None` if the request has no client address, as in a simulation.
+pub(super) struct DeleteRecord {
+    /// `None` if the request has no client address, as in a simulation. Nothing is recorded then.
     request: Option<Arc<AuditedRequest>>,
     request_id: String,
     bucket: String,
+    /// The range of keys in words, such as `prefix "a", end "b"`.
     range: String,
 }
 
-impl Record {
+impl DeleteRecord {
     pub(super) fn new(extensions: &Extensions, request_id: &str, bucket: &str, query: &Query<'_>) -> Self {
-        let bound = |name| Some(format!("{name} {:?}", query.get(name)?));
-        let bounds = Vec::from_iter(["prefix", "after", "end"].into_iter().filter_map(bound));
-        let range = if bounds.is_empty() { "all keys".into() } else { bounds.join(", ") };
-        Self { request: extensions.get().cloned(), request_id: request_id.into(), bucket: bucket.into(), range }
+        Self {
+            request: extensions.get().cloned(),
+            request_id: request_id.into(),
+            bucket: bucket.into(),
+            range: describe_range(query),
+        }
     }
 
     /// Records that a long delete begins, so that it leaves a trace even if the node crashes.
@@ -31,9 +37,11 @@ impl Record {
         self.audit(state, None, None);
     }
 
-    /// Records the result. `status` is that of the error which has ended the delete, or `None` if its client is gone.
+    /// Records the result, after `keys` keys were deleted. `status` is 200 if the delete is complete, the error's
+    /// status if it failed, and `None` if its client disconnected.
     pub(super) fn end(self, state: &HttpState, keys: u64, status: Option<u16>) {
         self.audit(state, Some(keys), status);
+
         let Self { request: Some(request), bucket, range, .. } = self else { return };
         let is_complete = status == Some(200);
         state.service().note_range_delete(RangeDelete { bucket, range, keys, is_complete, by: request.by() });
@@ -41,6 +49,7 @@ impl Record {
 
     fn audit(&self, state: &HttpState, deleted: Option<u64>, status: Option<u16>) {
         let Some(request) = &self.request else { return };
+
         state.service().access().audit(&AuditEntry {
             client: &request.client().to_string(),
             token: request.sender().map(|sender| &*sender.name),
@@ -53,4 +62,15 @@ impl Record {
             file: AuditFileKind::Deletes,
         });
     }
+}
+
+fn describe_range(query: &Query<'_>) -> String {
+    let mut bounds = Vec::new();
+    for name in ["prefix", "after", "end"] {
+        if let Some(value) = query.get(name) {
+            bounds.push(format!("{name} {value:?}"));
+        }
+    }
+
+    if bounds.is_empty() { "all keys".into() } else { bounds.join(", ") }
 }

@@ -1,24 +1,33 @@
-//! `count=true`: the number of hits in place of them. The node goes through the same pages as for a stream.
+//! A listing or an index query with `count=true`, which returns the number of keys instead of the keys.
+//!
+//! The node reads the same pages as for a stream, and adds up their lengths.
 
 use rondo_api::listing::Count;
 use rondo_coordinator::ListAnswer;
 
-use super::ListingRequest;
+use super::{ListingRequest, Paging};
 use crate::problem::Problem;
 use crate::request::query::Query;
 use crate::request::retry::retried;
 use crate::state::HttpState;
 
-/// Whether the client wants a count. Refuses what only a list of keys can have.
+/// Whether the client asks for a count. Refuses the flags that make sense only with a list of keys.
 pub(super) fn is_wanted(query: &Query<'_>) -> Result<bool, Problem> {
-    match ["values", "watch"].into_iter().find(|flag| query.has("count") && query.has(flag)) {
-        Some(flag) => Err(Problem::parameter(flag, "true", "not together with count")),
-        None => Ok(query.has("count")),
+    if !query.has("count") {
+        return Ok(false);
     }
+
+    for flag in ["values", "watch"] {
+        if query.has(flag) {
+            return Err(Problem::parameter(flag, "true", "not together with count"));
+        }
+    }
+    Ok(true)
 }
 
 impl ListingRequest {
-    /// Counts from the first page on, up to the limit. If a page fails, so does the count.
+    /// Counts the entries of `page`, which is the first, and of all later pages, up to the limit. If a page fails, so
+    /// does the count. `skipped` is the number of keys that the queried index leaves out.
     pub(super) async fn count(
         &self,
         state: &HttpState,
@@ -28,22 +37,20 @@ impl ListingRequest {
         let mut count = 0;
         loop {
             count += page.entries();
-            let next = match page.next.take() {
-                Some(next) if self.limit.is_none_or(|limit| count < limit) => next,
-                next => {
-                    return Ok(Count {
-                        count: count as u64,
-                        items: [],
-                        next: next.map(|key| self.cursor(&key)),
-                        skipped,
-                        exact: self.exact(),
-                    });
+            let is_limit_reached = self.limit.is_some_and(|limit| count >= limit);
+
+            let after = match page.next.take() {
+                Some(after) if !is_limit_reached => after,
+                rest_after => {
+                    // If the limit has ended the count, the client gets a cursor for the remaining keys.
+                    let next = rest_after.map(|key| self.cursor(&key));
+                    return Ok(Count { count: count as u64, items: [], next, skipped, exact: self.exact() });
                 }
             };
 
             self.note_progress(state, &page);
-            let limit = self.page_limit(true, count);
-            page = retried(|| self.page(state, &next, limit)).await?;
+            let limit = self.page_limit(Paging::AllPages, count);
+            page = retried(|| self.later_page(state, &after, limit)).await?;
         }
     }
 }

@@ -1,5 +1,10 @@
-//! What a query of an index does beyond a listing: it waits a little for a new index, confirms hits among registers, remembers
-//! the keys of a long response, and counts the keys that the index has skipped.
+//! The steps that a query of a secondary index takes beyond those of a plain listing. A key that matches is a *hit*.
+//!
+//! - If the index is still being built, the query waits a little for it.
+//! - In a linearizable bucket, a hit on which the replicas differ is confirmed by reading its register.
+//! - A key moves within the index when its value changes, so a response of several pages could show it twice or miss
+//!   it. The query therefore remembers its *progress*, and passes it to the coordinator with each later page.
+//! - An index *skips* keys that exceed its limits. The query counts them, so that the client knows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,35 +15,37 @@ use rondo_server::aside;
 use rondo_storage::Key;
 use tokio::time::timeout;
 
-use super::{ListingRequest, failed};
+use super::pages::problem_of;
+use super::{ListingRequest, Paging};
 use crate::problem::{Kind, Problem};
 use crate::request::path;
 use crate::routes::bulk::dump;
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
-/// The index of a small bucket is ready within this time, so a script can query right after it has added one.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// The first pause before the query is repeated. It doubles each time, up to the maximum.
+/// How long a query waits for an index that is being built. The index of a small bucket is ready within this time, so a
+/// script can query right after it has added one.
+const INDEX_WAIT: Duration = Duration::from_secs(2);
+/// The first pause before the query is retried. It doubles each time, up to the maximum.
 const PAUSE: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
-/// The count of skipped keys stops here, because each is read.
+/// The count of skipped keys stops here, because each of them has to be read.
 const SKIPPED_MAX: usize = 100;
 
 impl ListingRequest {
-    /// Like [`first_page`](Self::first_page), but repeats a query while the index is being built.
-    pub(super) async fn first_hits(
+    /// Like [`first_page`](Self::first_page), but retries a query while its index is being built.
+    pub(super) async fn first_page_once_indexed(
         &mut self,
         state: &HttpState,
-        as_lines: bool,
+        paging: Paging,
         timing: &mut RequestTiming,
     ) -> Result<ListAnswer, Problem> {
-        let until = state.service().now() + PATIENCE.min(self.options.timeout);
+        let until = state.service().now() + INDEX_WAIT.min(self.options.timeout);
         let mut backoff = Backoff::new(PAUSE, PAUSE_MAX);
 
         loop {
             let pause = backoff.next_pause();
-            match self.first_page(state, as_lines, timing).await {
+            match self.first_page(state, paging, timing).await {
                 Err(problem) if problem.kind() == Kind::IndexBuilding && state.service().now() + pause < until => {
                     tokio::time::sleep(pause).await;
                 }
@@ -47,60 +54,79 @@ impl ListingRequest {
         }
     }
 
-    /// The number of keys that exceed a limit of the index, if there are any.
+    /// Counts the keys that the queried index has skipped, with a listing of their own. `None` if there are none.
     pub(super) async fn count_skipped(&self, state: &HttpState, page: &ListAnswer) -> Result<Option<usize>, Problem> {
-        let search = self.scope.selection.search.as_ref().filter(|it| page.has_skipped && !it.is_for_skipped());
-        let Some(search) = search else { return Ok(None) };
+        let Some(search) = &self.scope.selection.search else { return Ok(None) };
+
+        // A query with `skipped=true` lists these keys itself.
+        if !page.has_skipped || search.is_for_skipped() {
+            return Ok(None);
+        }
+
         let selection = self.scope.selection.skipped_by(search);
-        let any = self.request(state, None, SKIPPED_MAX, state.service().now() + self.options.timeout);
-        let skipped = state.service().list(ListRequest { selection, only_siblings: false, ..any }, self.trace.clone());
-        let skipped = skipped.await.map_err(|failure| failed(&failure, self.options.timeout))?;
-        // A page that has ended early does not show that there is none.
-        Ok(Some(skipped.items.len().max(skipped.next.is_some().into())).filter(|count| *count > 0))
+        let deadline = state.service().now() + self.options.timeout;
+        let template = self.list_request(state, None, SKIPPED_MAX, deadline);
+        let request = ListRequest { selection, only_siblings: false, ..template };
+        let listed = state.service().list(request, self.trace.clone()).await;
+        let skipped = listed.map_err(|failure| problem_of(&failure, self.options.timeout))?;
+
+        match skipped.items.len() {
+            // An empty page that has ended early does not prove that there are none.
+            0 if skipped.next.is_some() => Ok(Some(1)),
+            0 => Ok(None),
+            count => Ok(Some(count)),
+        }
     }
 
-    /// Reads the registers on which the replicas differ, as a GET does, and puts those that are hits at their real positions.
+    /// Confirms the hits whose registers differ between the replicas. Each is taken out of the page and read as a GET
+    /// would read it. If it still matches, it is put back at the position of its real value.
     pub(super) async fn confirmed(&self, state: &HttpState, mut page: ListAnswer) -> Result<ListAnswer, Problem> {
         let Some(search) = &self.scope.selection.search else { return Ok(page) };
         let order = self.scope.selection.order;
 
-        let unsettled = Vec::from_iter(page.items.extract_if(.., |item| item.is_unsettled));
+        let unsettled: Vec<_> = page.items.extract_if(.., |item| item.is_unsettled).collect();
         for item in unsettled {
             let key = Key::new(&self.bucket, &item.key).map_err(path::refused)?;
             let register = dump::read(state, &self.client, &key, self.options, None, self.trace.clone()).await?;
 
             let search = search.clone();
             let row = aside(register.values_bytes(), move || search.reduce(register, order)).await;
-            if let Some(hit) = self.request(state, self.scope.after.clone(), 1, Now::ZERO).hit(&item.key, row) {
+
+            // This request is never sent. It only evaluates the row, so its limit and deadline do not matter.
+            let request = self.list_request(state, self.scope.after.clone(), 1, Now::ZERO);
+            if let Some(hit) = request.hit(&item.key, row) {
                 page.place(hit, order);
             }
         }
         Ok(page)
     }
 
-    /// Fills the places that registers have left when they were [confirmed](Self::confirmed), so that a top ten has ten keys.
+    /// Tops up a single page that has lost hits when they were [confirmed](Self::confirmed), so that a top ten has ten
+    /// keys.
     pub(super) async fn refilled(&self, state: &HttpState, mut page: ListAnswer) -> ListAnswer {
         let selection = &self.scope.selection;
         if selection.search.is_none() || !state.service().bucket(&self.bucket).is_linearizable() {
             return page;
         }
 
-        let limit = self.page_limit(false, 0);
-        while let Some(next) = &page.next
+        let limit = self.page_limit(Paging::OnePage, 0);
+        while let Some(after) = &page.next
             && page.items.len() < limit
         {
             self.note_progress(state, &page);
 
-            // A short page is correct too, because its cursor leads to the rest.
-            let time_left = (self.began + self.options.timeout).saturating_sub(state.service().now());
-            let reading = self.page(state, next, limit - page.items.len());
+            let deadline = self.began + self.options.timeout;
+            let time_left = deadline.saturating_sub(state.service().now());
+            let reading = self.later_page(state, after, limit - page.items.len());
+
+            // After a failure, the page stays short. That is correct too, because its cursor leads to the rest.
             let Ok(Ok(later)) = timeout(time_left, reading).await else { break };
             page.append(later, selection.order);
         }
         page
     }
 
-    /// Remembers the hits of a page, before the response of a query goes on to the next one.
+    /// Adds the hits of a page to the query's progress, before the next page is read. Does nothing in a plain listing.
     pub(super) fn note_progress(&self, state: &HttpState, page: &ListAnswer) {
         if self.scope.selection.search.is_none() {
             return;
@@ -111,17 +137,18 @@ impl ListingRequest {
         Arc::make_mut(progress).add(page, state.service().now());
     }
 
-    /// Lets the next attempt at a page do without the changes that the replicas have forgotten. Failing instead would make
-    /// a long export of a busy index impossible.
+    /// Called when the replicas have forgotten which keys have moved since the query began. The next attempt at the
+    /// page then does without that knowledge, and the response is marked as not [exact](Self::exact). Failing instead
+    /// would make a long export of a busy index impossible.
     pub(super) fn start_over(&self, state: &HttpState) {
         if let Some(progress) = &mut *self.progress.lock() {
             Arc::make_mut(progress).start_over(state.service().now());
         }
     }
 
-    /// The field `exact` at the end of the response. It is only there if it is false.
+    /// The field `exact` at the end of the response. It is present only if it is false.
     pub(super) fn exact(&self) -> Option<bool> {
         let has_started_over = self.progress.lock().as_ref().is_some_and(|progress| !progress.is_exact());
-        has_started_over.then_some(false)
+        if has_started_over { Some(false) } else { None }
     }
 }

@@ -1,4 +1,12 @@
-//! What a listing reserves in the [memory budget](crate::admission::budget): an estimate while it reads a page, and then the real size.
+//! What a listing reserves in the node's [memory budget](crate::admission::budget).
+//!
+//! A listing holds one page at a time. Before it reads a page, it reserves an estimate
+//! ([`reserve_page`](ListingRequest::reserve_page)), and afterwards the real size
+//! ([`hold_page`](ListingRequest::hold_page)).
+//!
+//! Dumps and bulk deletes go on to load the values of the page's keys. Their reservation includes the largest value, so
+//! they can always work on one key. Each further concurrent key needs a reservation of its own
+//! ([`reserve_value`](ListingRequest::reserve_value)).
 
 use std::time::Duration;
 
@@ -14,63 +22,85 @@ use crate::problem::Problem;
 use crate::state::HttpState;
 
 /// How long each attempt at a later page waits for memory. A response that has begun should not fail.
-pub(super) const LATER_PATIENCE: Duration = Duration::from_secs(10);
-/// The memory of a key in the pages of all replicas.
+pub(super) const LATER_PAGE_WAIT: Duration = Duration::from_secs(10);
+/// The memory that one key takes in the pages of all replicas together.
 const ROW_BYTES: usize = 512;
-/// The memory of a key in the merged page, besides its name.
+/// The memory that one key takes in the merged page, besides its name.
 const ENTRY_BYTES: usize = 256;
-/// The estimate for pages with whole values: a full page from each of two replicas.
+/// The estimate for pages that carry whole values: a full page from each of two replicas.
 const FULL_PAGES_BYTES: usize = 1 << 20;
 
-/// The memory for reading or deleting a key of a page.
+/// The memory needed to read or delete a listed key.
 pub(crate) fn value_memory(item: &ListItem) -> usize {
     let bytes = item.bytes as usize;
-    ExpectedSiblings::of_versions(item.siblings, bytes).map_or(bytes, ExpectedSiblings::memory_bytes)
+    match ExpectedSiblings::of_versions(item.siblings, bytes) {
+        Some(large_siblings) => large_siblings.memory_bytes(),
+        None => bytes,
+    }
 }
 
 impl ListingRequest {
-    /// Gives up the memory of the previous page, and waits for that of the next. If a group's values find no room, the request is
-    /// changed to list only their sizes. So small values are still served while large ones fill the budget.
+    /// Releases the memory of the previous page, and waits up to `wait_max` for the memory of the next.
+    ///
+    /// The page of a group can carry the values too. If there is no room for that, `request` is changed to list only
+    /// their sizes. So small values are still served while large ones fill the budget.
     pub(super) async fn reserve_page(
         &self,
         state: &HttpState,
         request: &mut ListRequest,
-        patience: Duration,
+        wait_max: Duration,
     ) -> Result<(), Problem> {
         let began = Instant::now();
-        // Replicas send whole documents for a query, because only their merge can be judged.
-        let has_documents =
-            request.selection.search.is_some() && state.service().bucket(&self.bucket).holds_documents();
-        let bytes = (ROW_BYTES * request.limit).max(if has_documents { FULL_PAGES_BYTES } else { 0 });
-        let remembered = request.progress.as_ref().map_or(0, |progress| progress.bytes());
+        let progress_bytes = request.progress.as_ref().map_or(0, |progress| progress.bytes());
+        let mut page_bytes = ROW_BYTES * request.limit;
+
+        // Replicas send whole documents for a query, because it can be evaluated only after they are merged.
+        if request.selection.search.is_some() && state.service().bucket(&self.bucket).holds_documents() {
+            page_bytes = page_bytes.max(FULL_PAGES_BYTES);
+        }
+
         self.memory.set(0);
+
         if request.selection.with_values && request.group().is_some() {
-            if self.memory.resize(remembered + bytes.max(FULL_PAGES_BYTES), patience / 4).await {
+            let bytes_with_values = progress_bytes + page_bytes.max(FULL_PAGES_BYTES);
+            let has_room = self.memory.resize(bytes_with_values, wait_max / 4).await;
+            if has_room {
                 return Ok(());
             }
             request.selection.with_values = false;
         }
-        reserve(&self.memory, remembered + bytes, patience.saturating_sub(began.elapsed())).await
+
+        let time_left = wait_max.saturating_sub(began.elapsed());
+        reserve(&self.memory, progress_bytes + page_bytes, time_left).await
     }
 
-    /// Replaces the estimate with the size of the page. If the request goes on to read or delete the values, waits for the memory
-    /// of the largest one.
-    pub(super) async fn hold_page(&self, page: &ListAnswer, patience: Duration) -> Result<(), Problem> {
-        let names = page.items.iter().chain(&page.waiting).map(|item| item.key.len() + item.position.len());
-        let names = names.chain(page.folders.iter().map(String::len));
-        let envelopes = page.envelopes.values().map(Bytes::len);
-        let remembered = self.progress.lock().as_ref().map(|progress| progress.bytes());
-        let bytes = names.map(|name| ENTRY_BYTES + name).chain(envelopes).chain(remembered).sum();
-        self.memory.set(bytes);
-        let largest = page.items.iter().map(value_memory).max().filter(|_| self.loads_values);
-        reserve(&self.memory, bytes + largest.unwrap_or(0), patience).await
+    /// Replaces the estimate with the real size of the page. If the request goes on to read or delete the values, also
+    /// waits up to `wait_max` for the memory of the largest one.
+    pub(super) async fn hold_page(&self, page: &ListAnswer, wait_max: Duration) -> Result<(), Problem> {
+        let progress_bytes = self.progress.lock().as_ref().map_or(0, |progress| progress.bytes());
+        let held_bytes = page_memory(page) + progress_bytes;
+        self.memory.set(held_bytes);
+
+        let largest_value = if self.loads_values { page.items.iter().map(value_memory).max().unwrap_or(0) } else { 0 };
+        reserve(&self.memory, held_bytes + largest_value, wait_max).await
     }
 
-    /// Memory for an operation on a value of the page, if it may begin beside `running` others. One is covered by the page.
+    /// Reserves memory to read or delete a value of the page, while `running` others are in progress. `None` if there
+    /// is no room, and the caller must wait for one of those.
     pub(crate) fn reserve_value(&self, state: &HttpState, bytes: u64, running: usize) -> Option<Reservation> {
-        match running {
-            0 => Some(state.reservation(&self.client)),
-            _ => state.try_reserve(&self.client, bytes as usize),
+        // The page's own reservation covers one value, so an empty reservation is enough.
+        if running == 0 {
+            return Some(state.reservation(&self.client));
         }
+        state.try_reserve(&self.client, bytes as usize)
     }
+}
+
+/// The memory that a merged page takes, in bytes.
+fn page_memory(page: &ListAnswer) -> usize {
+    let items = page.items.iter().chain(&page.waiting);
+    let item_bytes: usize = items.map(|item| ENTRY_BYTES + item.key.len() + item.position.len()).sum();
+    let folder_bytes: usize = page.folders.iter().map(|folder| ENTRY_BYTES + folder.len()).sum();
+    let envelope_bytes: usize = page.envelopes.values().map(Bytes::len).sum();
+    item_bytes + folder_bytes + envelope_bytes
 }

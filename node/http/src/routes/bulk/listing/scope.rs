@@ -1,4 +1,7 @@
-//! The parameters that say which keys a listing has, and where it begins.
+//! Parses the parameters that say which keys a listing has, and where it begins.
+//!
+//! A listing begins at its first key, after the key in `after`, or at a `cursor` from an earlier response. A cursor is
+//! sealed together with the selection of keys, so it is refused if the client changes that selection.
 
 use rondo_coordinator::Bucket;
 use rondo_ring::{ClusterVersion, KeyGroup, View};
@@ -13,37 +16,48 @@ use crate::request::cursor::Cursor;
 use crate::request::path;
 use crate::request::query::Query;
 
-/// The keys of a listing.
-pub(super) struct Scope {
+/// The keys of a listing, and where it begins.
+pub(super) struct ListingScope {
     pub(super) selection: Selection,
+    /// Whether to list only keys that have siblings.
     pub(super) only_siblings: bool,
+    /// The listing begins after this position.
     pub(super) after: Option<String>,
-    /// The id from which a watch goes on. A cursor has that of the first page.
+    /// The id from which a watch continues. A cursor carries the id of the first page.
     pub(super) watch_id: Option<u64>,
 }
 
-impl Scope {
-    /// Checks the parameters. Those that a route does not support are absent.
+/// Where a listing begins. Only a cursor provides more than `after`.
+#[derive(Default)]
+struct Start {
+    after: Option<String>,
+    watch_id: Option<u64>,
+    /// When the first page of an index query was requested.
+    began_us: Option<u64>,
+}
+
+impl ListingScope {
+    /// Checks the parameters. The caller has already refused those that its route does not support.
     pub(super) fn read(bucket: &str, properties: &Bucket, query: &Query<'_>, now_us: u64) -> Result<Self, Problem> {
         let search = search::read(properties, query)?.map(Box::new);
-        let (prefix, group) = (text(query, "prefix")?, group(search.as_deref(), query)?);
+        let prefix = key_parameter(query, "prefix")?;
+        let group = group(search.as_deref(), query)?;
+
+        // In an index query, `prefix` applies to the indexed field, and only `group` restricts the keys.
+        let key_prefix = if search.is_some() { group } else { prefix };
         let mut selection = Selection {
-            prefix: if search.is_some() { group } else { prefix }.unwrap_or_default(),
+            prefix: key_prefix.unwrap_or_default(),
             search,
             with_values: query.has("values"),
-            delimiter: text(query, "delimiter")?.unwrap_or_default(),
+            delimiter: key_parameter(query, "delimiter")?.unwrap_or_default(),
             order: if query.has("reverse") { Order::Descending } else { Order::Ascending },
-            end: text(query, "end")?,
+            end: key_parameter(query, "end")?,
         };
-        let (after, watch_id, began_us) = match (query.get("cursor"), query.get("after")) {
-            (Some(_), Some(key)) => return Err(Problem::parameter("after", key, "cursor or after, not both")),
-            (Some(cursor), None) => {
-                continued(bucket, &selection, cursor, query).map(|it| (Some(it.after), it.watch_id, it.began_us))?
-            }
-            (None, Some(key)) => (Some(position_after(bucket, &selection, key)?), None, None),
-            (None, None) => (None, None, None),
-        };
-        selection.search.iter_mut().for_each(|search| search.began_us = began_us.or(Some(now_us)));
+
+        let Start { after, watch_id, began_us } = start(bucket, &selection, query)?;
+        if let Some(search) = &mut selection.search {
+            search.began_us = Some(began_us.unwrap_or(now_us));
+        }
         Ok(Self { selection, only_siblings: query.has("siblings"), after, watch_id })
     }
 
@@ -54,7 +68,7 @@ impl Scope {
     }
 }
 
-/// Refuses a flag that members of the previous release cannot serve.
+/// Refuses `flag` while the cluster may have members of an older release, which cannot serve it.
 pub(crate) fn check_upgraded(view: &View, query: &Query<'_>, flag: &str) -> Result<(), Problem> {
     if query.has(flag) && view.cluster_version() < ClusterVersion::SELECTIONS {
         let detail = format!("{flag} needs cluster version {}; finish the upgrade first", ClusterVersion::SELECTIONS);
@@ -63,45 +77,81 @@ pub(crate) fn check_upgraded(view: &View, query: &Query<'_>, flag: &str) -> Resu
     Ok(())
 }
 
-/// The group that a query is for. Exactly the indexes that begin with the group need one.
+/// Reads the `group` parameter. It is required for an index whose fields begin with the group, and refused otherwise.
 fn group(search: Option<&Search>, query: &Query<'_>) -> Result<Option<String>, Problem> {
-    let name = text(query, "group")?;
-    let allowed = match (search.map(|search| search.fields.is_grouped()), query.has("group")) {
-        (Some(true), true) if name.iter().any(|name| name.contains(KeyGroup::SEPARATOR)) => "a group, without a slash",
-        (Some(true), true) | (Some(false) | None, false) => return Ok(name),
-        (Some(false), true) => r#"only with an index whose fields begin with "group"; this one spans the bucket"#,
-        (None, true) => "only together with index; prefix=GROUP/ lists the keys of a group",
-        (Some(true), false) => {
+    let name = key_parameter(query, "group")?;
+    let is_index_grouped = search.is_some_and(|search| search.fields.is_grouped());
+
+    if !query.has("group") {
+        if is_index_grouped {
             let detail = "group is missing: this index searches within one group, such as group=room42";
             return Err(Problem::new(Kind::BadParameter, detail).naming("group", "").allowing("a group"));
         }
-    };
-    Err(Problem::parameter("group", &name.unwrap_or_default(), allowed))
+        return Ok(name);
+    }
+
+    let sent = name.as_deref().unwrap_or_default();
+    let refuse = |allowed: &str| Err(Problem::parameter("group", sent, allowed));
+    if search.is_none() {
+        return refuse("only together with index; prefix=GROUP/ lists the keys of a group");
+    }
+    if !is_index_grouped {
+        return refuse(r#"only with an index whose fields begin with "group"; this one spans the bucket"#);
+    }
+    if sent.contains(KeyGroup::SEPARATOR) {
+        return refuse("a group, without a slash");
+    }
+    Ok(name)
 }
 
-fn text(query: &Query<'_>, name: &str) -> Result<Option<String>, Problem> {
+/// Reads a parameter that holds a key or a part of one, and so can be no longer than a key.
+fn key_parameter(query: &Query<'_>, name: &str) -> Result<Option<String>, Problem> {
     match query.get(name) {
         Some(text) if text.len() > Key::KEY_BYTES_MAX => Err(Problem::parameter(name, text, "1 to 1,024 bytes")),
         text => Ok(text.map(str::to_owned)),
     }
 }
 
-fn continued(bucket: &str, selection: &Selection, text: &str, query: &Query<'_>) -> Result<Cursor, Problem> {
-    let allowed = "the `next` of an earlier page with the same bucket, prefix, delimiter, query and order";
-    let cursor = Cursor::open(bucket, selection, text).ok_or_else(|| Problem::parameter("cursor", text, allowed))?;
-    // An id from now would miss what was written to the keys of the earlier pages.
+/// Reads the parameters `cursor` and `after`.
+fn start(bucket: &str, selection: &Selection, query: &Query<'_>) -> Result<Start, Problem> {
+    match (query.get("cursor"), query.get("after")) {
+        (Some(_), Some(key)) => Err(Problem::parameter("after", key, "cursor or after, not both")),
+        (Some(cursor), None) => {
+            let Cursor { after, watch_id, began_us } = open_cursor(bucket, selection, cursor, query)?;
+            Ok(Start { after: Some(after), watch_id, began_us })
+        }
+        (None, Some(key)) => {
+            let after = position_after(bucket, selection, key)?;
+            Ok(Start { after: Some(after), ..Start::default() })
+        }
+        (None, None) => Ok(Start::default()),
+    }
+}
+
+fn open_cursor(bucket: &str, selection: &Selection, text: &str, query: &Query<'_>) -> Result<Cursor, Problem> {
+    let Some(cursor) = Cursor::open(bucket, selection, text) else {
+        let allowed = "the `next` of an earlier page with the same bucket, prefix, delimiter, query and order";
+        return Err(Problem::parameter("cursor", text, allowed));
+    };
+
+    // A watch id that was issued only now would miss the writes to the keys of the earlier pages.
     if query.has("watch") && cursor.watch_id.is_none() {
         return Err(Problem::parameter("cursor", text, "the `next` of a page with watch=true"));
     }
     Ok(cursor)
 }
 
-/// As in S3, a folder is shown only if its name comes after the key.
+/// The position after which a listing with `after=key` begins.
 fn position_after(bucket: &str, selection: &Selection, key: &str) -> Result<String, Problem> {
     if !key.starts_with(&selection.prefix) {
         return Err(Problem::parameter("after", key, "a key that begins with the prefix"));
     }
     Key::new(bucket, key).map_err(path::refused)?;
-    let passed = selection.folder_of(key).filter(|_| selection.order == Order::Ascending);
-    Ok(passed.map_or_else(|| key.to_owned(), |folder| selection.last_in(folder)))
+
+    // With a delimiter, keys are rolled up into folders. As in S3, a folder is shown only if its name comes after the
+    // key. In ascending order, the name of the key's own folder comes before the key, so that whole folder is skipped.
+    match selection.folder_of(key) {
+        Some(folder) if selection.order == Order::Ascending => Ok(selection.last_in(folder)),
+        _ => Ok(key.to_owned()),
+    }
 }
