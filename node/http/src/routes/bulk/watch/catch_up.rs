@@ -1,4 +1,11 @@
-//! Sends a watcher what it has missed, in as many turns as that takes.
+//! Sends a watcher's client the events that it has missed, from the members' logs or from the bucket's change feed.
+//!
+//! Catching up holds pages of changes in memory, so the node lets only a few watchers do it at a time. They take
+//! [*turns*](crate::admission::catch_ups), and a turn ends after a while if others are waiting. The watcher then queues
+//! for another turn, and continues from its *position*, the point up to which the client has everything.
+//!
+//! Meanwhile the live subscription collects events too, some of which the catch-up also finds. The watcher therefore
+//! remembers for a while [what it has sent](RecentlySent).
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -11,58 +18,74 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{COMMENT_INTERVAL, Stopped, Watcher, text};
 use crate::admission::catch_ups::CatchUpTurn;
 
-/// How long after an event that a client had missed the same one can still come live.
+/// How long after a missed event was sent the same event can still arrive live.
 const SENT_KEPT: Duration = Duration::from_secs(60);
-/// How often a watcher whose client does not read looks whether its turn is over.
+/// How often a watcher whose client is not reading checks whether its turn is over.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A turn, and the place at which it began.
-pub(super) struct Running {
+/// The turn in which a watcher is catching up.
+pub(super) struct ActiveTurn {
     turn: CatchUpTurn,
-    first: WatchPosition,
+    began_at: WatchPosition,
 }
 
-/// What was sent of missed events, and when. Live events may be among them.
-pub(super) struct Remembered {
+/// What the last catch-up has sent, and when it ended.
+pub(super) struct RecentlySent {
     sent: Box<Sent>,
     at: Instant,
+    /// Counts `sent` towards the node's limit on such memory.
     _room: OwnedSemaphorePermit,
 }
 
-impl Remembered {
+impl RecentlySent {
     pub(super) fn is_outdated(&self) -> bool {
         self.at.elapsed() > SENT_KEPT
     }
 
-    /// `None` if a live event tells the client nothing.
-    pub(super) fn news(&self, event: Arc<WatchEvent>) -> Option<Arc<WatchEvent>> {
+    /// The event to send for a live event. `None` if it would tell the client nothing new.
+    pub(super) fn unless_sent(&self, event: Arc<WatchEvent>) -> Option<Arc<WatchEvent>> {
         self.sent.keys.after_these(event)
     }
 }
 
 impl Watcher {
+    /// Sends everything between the client's position and the live subscription, in as many turns as that takes.
     pub(super) async fn send_missed(&mut self, live: &Subscription) -> Result<(), Stopped> {
-        let live_id = live.feed_id();
-        self.remembered = None;
+        // Only a subscription that follows the change feed has this id.
+        let feed_id = live.feed_id();
+        self.recently_sent = None;
+
         loop {
-            self.running = Some(Running { turn: self.next_turn().await?, first: self.place });
-            let sent = self.send_in_turn(live).await;
-            self.running = None;
-            match sent {
-                // This waits for the client, so it asks for no turn while it does not read.
+            let turn = self.next_turn().await?;
+            self.active_turn = Some(ActiveTurn { turn, began_at: self.position });
+            let result = self.send_in_turn(live).await;
+            self.active_turn = None;
+
+            match result {
+                Ok(()) => break,
+                // Sending waits for the client. So a client that is not reading does not queue for another turn.
                 Err(Stopped::TurnIsOver) => self.send_comment("").await?,
-                sent => break sent?,
+                Err(Stopped::Ended) => return Err(Stopped::Ended),
             }
         }
-        self.held_until = live_id.filter(|live_id| *live_id > self.place.id);
-        // A client that saves its place need not wait for the next comment.
-        if live_id.is_some() { self.send_comment("").await } else { Ok(()) }
+
+        // If the client's id has not reached the subscription's, a replica was down, and the client may lack changes
+        // that only this replica has. Live events must then not advance the id.
+        self.id_held_until = feed_id.filter(|feed_id| *feed_id > self.position.id);
+
+        // A client that saves its position in the change feed need not wait for the next regular comment.
+        if feed_id.is_some() {
+            self.send_comment("").await?;
+        }
+        Ok(())
     }
 
-    /// Waits for a turn. Comments tell the client meanwhile that the node is alive.
+    /// Waits for a turn. Meanwhile, comments tell the client that the node is alive.
     async fn next_turn(&self) -> Result<CatchUpTurn, Stopped> {
         let state = &self.reader.state;
-        let (mut turn, mut drained) = (pin!(state.shared.catch_ups.clone().turn()), pin!(state.service().drained()));
+        let mut turn = pin!(state.shared.catch_ups.clone().turn());
+        let mut drained = pin!(state.service().drained());
+
         loop {
             tokio::select! {
                 biased;
@@ -71,49 +94,61 @@ impl Watcher {
                 () = &mut drained => return Err(Stopped::Ended),
                 () = sleep(COMMENT_INTERVAL) => {}
             }
-            // A comment that has to wait for the client would leave the turn unused.
+
+            // If the comment had to wait for the client, a turn that was granted meanwhile would go unused.
             if self.pieces.capacity() > 0 {
                 self.send_comment("").await?;
             }
         }
     }
 
+    /// Sends missed events until there are no more, or the turn is over.
     async fn send_in_turn(&mut self, live: &Subscription) -> Result<(), Stopped> {
         let state = self.reader.state.clone();
-        let mut missed = state.service().watches().missed(live, &self.prefix, self.place);
+        let mut missed = state.service().watches().missed(live, &self.prefix, self.position);
+
         loop {
             match missed.recv().await.ok_or(Stopped::Ended)? {
                 Missed::Events(events) => self.send_events(events).await?,
                 Missed::Gap(oldest) => {
-                    self.place = WatchPosition::of_id(oldest);
-                    // Writes may be lost, so a key can go back to what the client has got before.
-                    self.reader.ahead.clear();
+                    self.position = WatchPosition::of_id(oldest);
+
+                    // Writes may be lost, so a key can return to a state that the client has got before.
+                    self.reader.sent_ahead.clear();
                     self.send(text::gap(oldest)).await?;
                 }
-                // With a prefix, days of kept changes may have nothing else to send.
-                Missed::Passed(place) => {
-                    self.until_room().await?;
-                    self.place = place;
+                // With a prefix, days of the change feed may have no event to send. A comment reports the progress.
+                Missed::Passed(position) => {
+                    self.wait_for_client_in_turn().await?;
+                    self.position = position;
                     self.send_comment("").await?;
                 }
-                Missed::End(place, mut sent) => {
+                Missed::End(position, mut sent) => {
                     let room = state.shared.catch_ups.make_room(&mut sent);
-                    (self.place, self.remembered) = (place, Some(Remembered { sent, at: Instant::now(), _room: room }));
+                    self.position = position;
+                    self.recently_sent = Some(RecentlySent { sent, at: Instant::now(), _room: room });
                     return Ok(());
                 }
             }
         }
     }
 
-    /// While the watcher has a turn, waits until the client takes another piece. A turn ends only after it has moved the
-    /// place, or the next one would begin with the same events.
-    pub(super) async fn until_room(&self) -> Result<(), Stopped> {
-        let Some(Running { turn, first }) = &self.running else { return Ok(()) };
-        while !turn.is_over() || self.place == *first {
-            if let Ok(room) = timeout(CHECK_INTERVAL, self.pieces.reserve()).await {
-                return room.map(drop).map_err(|_| Stopped::Ended);
+    /// During a turn, waits until the client can take another piece of the response, or fails with
+    /// [`Stopped::TurnIsOver`]. Outside a turn, returns at once.
+    pub(super) async fn wait_for_client_in_turn(&self) -> Result<(), Stopped> {
+        let Some(ActiveTurn { turn, began_at }) = &self.active_turn else { return Ok(()) };
+
+        loop {
+            // A turn ends only after it has moved the position, or the next one would begin with the same events.
+            if turn.is_over() && self.position != *began_at {
+                return Err(Stopped::TurnIsOver);
+            }
+
+            match timeout(CHECK_INTERVAL, self.pieces.reserve()).await {
+                Ok(Ok(_free_slot)) => return Ok(()),
+                Ok(Err(_client_is_gone)) => return Err(Stopped::Ended),
+                Err(_elapsed) => {}
             }
         }
-        Err(Stopped::TurnIsOver)
     }
 }

@@ -1,5 +1,12 @@
-//! Events for which their key is read: those with a value, because the logs have none, and those of an expiry or a kept
-//! change, because the replica that reports it may have missed a later write.
+//! Reads the keys of a watch's events, where the event alone is not enough.
+//!
+//! An event carries only a summary of its object, as one replica has reported it. The key must be read:
+//!
+//! - for every event, if the client asks for values;
+//! - for an expiry or an entry of the change feed, because the replica that reports it may have missed a later write.
+//!
+//! A read can find later writes than its event. The client then gets the latest state *ahead* of the events for those
+//! writes. The reader remembers that, and skips those events when they arrive.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -14,7 +21,7 @@ use rondo_storage::versions::document::LARGE_JSON_BYTES;
 use rondo_storage::versions::{CausalContext, Conflict, Object, Sibling};
 use tokio::task::JoinSet;
 
-use super::text::{self, Extra};
+use super::text::{self, ExtraFields};
 use crate::admission::siblings::ExpectedSiblings;
 use crate::admission::{Class, Permit, budget};
 use crate::auth::access::Client;
@@ -25,36 +32,45 @@ use crate::request::retry::retried;
 use crate::routes::bulk::dump::{self, CONCURRENT_MAX};
 use crate::state::HttpState;
 
-/// Maximum number of keys of which a watcher remembers that it has sent a later state than that of their last event.
+/// The maximum number of keys in [`KeyReader::sent_ahead`].
 const AHEAD_MAX: usize = 1_024;
 
-/// The keys of some events, each with its object and the room that this takes.
-pub(super) type Objects = BTreeMap<String, Result<(Object, Permit), Problem>>;
+/// The result of reading each key: its object, and the permit for the memory that the object takes.
+pub(super) type ReadResults = BTreeMap<String, Result<(Object, Permit), Problem>>;
 
-/// What the key of an event has.
+/// The expected size of a key's values.
 #[derive(Clone, Copy)]
-enum Size {
+enum ReadSize {
     Bytes(usize),
     LargeSiblings(ExpectedSiblings),
 }
 
-impl Size {
+impl ReadSize {
     fn of(summary: &Object) -> Self {
         let bytes = summary.siblings.iter().map(Sibling::summarized_bytes).sum::<u64>() as usize;
-        ExpectedSiblings::of_versions(summary.siblings.len(), bytes).map_or(Self::Bytes(bytes), Self::LargeSiblings)
+        match ExpectedSiblings::of_versions(summary.siblings.len(), bytes) {
+            Some(siblings) => Self::LargeSiblings(siblings),
+            None => Self::Bytes(bytes),
+        }
     }
 
-    /// Large siblings fill the window, because a request must not wait for the budget while it holds another part of it.
+    /// How much the read takes of `window`, the number of bytes that one request may work on at a time.
     fn part_of(self, window: usize) -> usize {
-        if let Self::Bytes(bytes) = self { bytes } else { window }
+        match self {
+            Self::Bytes(bytes) => bytes,
+            // Such a read waits for the memory budget, which a request must not do while it holds another part of it.
+            // So the read fills the window, and runs alone.
+            Self::LargeSiblings(_) => window,
+        }
     }
 
-    async fn admit(self, state: &HttpState, client: &Client, patience: Duration) -> Result<Permit, Problem> {
+    /// Obtains the memory for the read, or returns a 429.
+    async fn admit(self, state: &HttpState, client: &Client, wait_max: Duration) -> Result<Permit, Problem> {
         match self {
             Self::Bytes(bytes) => state.admit(Class::Response(bytes), client),
             Self::LargeSiblings(siblings) => {
                 let memory = state.reservation(client);
-                budget::reserve(&memory, siblings.memory_bytes(), patience).await?;
+                budget::reserve(&memory, siblings.memory_bytes(), wait_max).await?;
                 Ok(Permit::Reserved(memory.into()))
             }
         }
@@ -62,7 +78,7 @@ impl Size {
 }
 
 /// Reads the keys for one watcher.
-pub(super) struct Reader {
+pub(super) struct KeyReader {
     pub(super) state: Arc<HttpState>,
     pub(super) client: Client,
     pub(super) bucket: String,
@@ -70,122 +86,195 @@ pub(super) struct Reader {
     pub(super) request_id: String,
     /// Set if the events have values.
     pub(super) values: Option<Spelling>,
-    /// The writes that the client has got before their events.
-    pub(super) ahead: HashMap<String, CausalContext>,
+    /// For each key whose state the client has got ahead of its events, the writes that this state includes.
+    pub(super) sent_ahead: HashMap<String, CausalContext>,
+    /// Whether the watch is limited to one group.
     pub(super) is_of_group: bool,
-    /// See [`Subscription::is_provisional`](rondo_server::Subscription::is_provisional).
+    /// Whether the watch has to do without the bucket's change feed for now. See
+    /// [`Subscription::is_provisional`](rondo_server::Subscription::is_provisional).
     pub(super) is_provisional: bool,
 }
 
-impl Reader {
-    /// Whether an event needs its key. A gap has none.
-    pub(super) fn needs(&self, event: &WatchEvent) -> bool {
-        !event.key.is_empty() && (self.values.is_some() || event.is_from_feed || event.expired_us.is_some())
+impl KeyReader {
+    /// Whether the key of this event must be read.
+    pub(super) fn needs_read(&self, event: &WatchEvent) -> bool {
+        let is_gap = event.key.is_empty();
+        let may_be_outdated = event.is_from_feed || event.expired_us.is_some();
+        !is_gap && (self.values.is_some() || may_be_outdated)
     }
 
-    /// Reads the keys of the first events, as many as a dump would at a time. Returns how many events these are.
-    pub(super) async fn read(&self, events: &[Arc<WatchEvent>]) -> (usize, Objects) {
-        let (mut sizes, mut count) = (BTreeMap::<&str, Size>::new(), 0);
-        let window = self.state.shared.budget.window();
-        for event in events {
-            if self.needs(event) && !self.was_sent(event) {
-                let size = Size::of(&event.object);
-                let filled: usize = sizes.values().chain([&size]).map(|size| size.part_of(window)).sum();
-                let is_full = sizes.len() >= CONCURRENT_MAX || filled > window;
-                if is_full && !sizes.is_empty() {
-                    break;
-                }
-                sizes.insert(&event.key, size);
-            }
-            count += 1;
-        }
-        let (mut reads, options) = (JoinSet::new(), self.present_options());
+    /// Reads the keys of the first events concurrently, as many as a dump would read at a time. Returns how many events
+    /// that covers, and the results.
+    pub(super) async fn read_first_keys(&self, events: &[Arc<WatchEvent>]) -> (usize, ReadResults) {
+        let (count, sizes) = self.choose_keys(events);
+        let options = self.current_options();
+        let mut reads = JoinSet::new();
+
         for (name, size) in sizes {
-            let reported = (options.is_settled || self.is_of_group).then(|| reported_of(name, &events[..count]));
-            let (name, key) = (name.to_owned(), Key::new(&self.bucket, name).map_err(path::refused));
-            let (state, client) = (self.state.clone(), self.client.clone());
+            // The read must find the writes of the events. An entry of the change feed does not come again, and a read
+            // within a group may lack a majority.
+            let must_find_reported = options.is_settled || self.is_of_group;
+            let reported = if must_find_reported { Some(reported_writes(name, &events[..count])) } else { None };
+
+            let key = Key::new(&self.bucket, name).map_err(path::refused);
+            let name = name.to_owned();
+            let state = self.state.clone();
+            let client = self.client.clone();
+
             let read = async move {
-                let room = retried(|| size.admit(&state, &client, options.timeout)).await?;
-                Ok((dump::read(&state, &client, &key?, options, reported.as_ref(), None).await?, room))
+                let memory = retried(|| size.admit(&state, &client, options.timeout)).await?;
+                let object = dump::read(&state, &client, &key?, options, reported.as_ref(), None).await?;
+                Ok((object, memory))
             };
-            let read = async { (name, contained("a watch", read).await.unwrap_or_else(|it| Err(it.into()))) };
-            reads.spawn(rondo_host::task(read));
+            reads.spawn(rondo_host::task(async {
+                let result = contained("a watch", read).await.unwrap_or_else(|panicked| Err(panicked.into()));
+                (name, result)
+            }));
         }
-        (count, reads.join_all().await.into_iter().collect())
+
+        let results = reads.join_all().await.into_iter().collect();
+        (count, results)
     }
 
-    /// The options of the next reads. A watch can outlast any change of the properties.
-    fn present_options(&self) -> RequestOptions {
+    /// Takes events from the front for as long as their keys can be read together. Returns the number of those events,
+    /// and the keys to read.
+    fn choose_keys<'e>(&self, events: &'e [Arc<WatchEvent>]) -> (usize, BTreeMap<&'e str, ReadSize>) {
+        let window = self.state.shared.budget.window();
+        let mut sizes = BTreeMap::<&str, ReadSize>::new();
+
+        for (index, event) in events.iter().enumerate() {
+            if !self.needs_read(event) || self.was_sent(event) {
+                continue;
+            }
+
+            let size = ReadSize::of(&event.object);
+            let chosen_bytes: usize = sizes.values().map(|size| size.part_of(window)).sum();
+            let fits = sizes.len() < CONCURRENT_MAX && chosen_bytes + size.part_of(window) <= window;
+
+            // The first key is read however large it is.
+            if !fits && !sizes.is_empty() {
+                return (index, sizes);
+            }
+            sizes.insert(&event.key, size);
+        }
+        (events.len(), sizes)
+    }
+
+    /// The options for the next reads. They are derived anew each time, because a watch can outlast any change of the
+    /// bucket's properties.
+    fn current_options(&self) -> RequestOptions {
         let bucket = self.state.service().bucket(&self.bucket);
         let options = RequestOptions { r: bucket.r, quorum: bucket.quorum, ..self.options };
+
         if bucket.keep_changes.is_some() && !self.is_provisional {
+            // No later event would correct a stale read for a client that follows the change feed.
             RequestOptions { r: bucket.follower_quorum(), ..options }.for_follower(&bucket)
         } else if self.is_of_group {
+            // A group must be served whenever a GET would be.
             options.preferring_a_majority(&bucket)
         } else {
             options.with_a_majority(&bucket)
         }
     }
 
-    /// The text of an event whose key was read. `None` if it would tell the client nothing.
-    pub(super) async fn text(&mut self, event: &Arc<WatchEvent>, objects: &Objects) -> Option<Bytes> {
+    /// The text of an event whose key was read. `None` if it would tell the client nothing new.
+    pub(super) async fn text(&mut self, event: &Arc<WatchEvent>, reads: &ReadResults) -> Option<Bytes> {
         if self.was_sent(event) {
             return None;
         }
-        let read = objects.get(&event.key)?;
-        let (object, extra) = match read {
-            Ok((object, _)) => (object, self.values.map_or(Extra::Nothing, Extra::Values)),
-            Err(problem) => (&event.object, Extra::Error(problem, &self.request_id)),
+
+        let read = reads.get(&event.key)?;
+        let object = match read {
+            Ok((object, _)) => object,
+            Err(_) => &event.object,
         };
+
+        // An expiry is dropped if the read shows that the value had been replaced, deleted or renewed.
         let conflict = self.state.service().bucket(&self.bucket).conflict;
-        if event.expired_us.is_some_and(|at_us| !has_expired(&event.object, object, at_us, conflict)) {
+        if let Some(at_us) = event.expired_us
+            && !has_expired(&event.object, object, at_us, conflict)
+        {
             return None;
         }
-        self.ahead.remove(&event.key);
-        if event.expired_us.is_none() && !event.object.context.covers(&object.context) && self.ahead.len() < AHEAD_MAX {
-            self.ahead.insert(event.key.clone(), object.context.clone());
-        }
-        if let Extra::Values(spelling) = extra
-            && object.values_bytes() > LARGE_JSON_BYTES
-        {
-            let (state, bucket, event, object) =
-                (self.state.clone(), self.bucket.clone(), event.clone(), object.clone());
-            let bytes = object.values_bytes();
-            let text = aside(bytes, move || text::change(&state, &bucket, &event, &object, &Extra::Values(spelling)));
-            return Some(match read {
-                // Otherwise each slow watcher would keep a copy of the siblings.
-                Ok((_, Permit::Reserved(memory))) => Permit::Reserved(memory.clone()).attach(text.await),
-                _ => text.await,
-            });
-        }
+        self.note_sent(event, object);
+
+        let extra = match (read, self.values) {
+            (Err(problem), _) => ExtraFields::Error { problem, request_id: &self.request_id },
+            (Ok(_), None) => ExtraFields::Nothing,
+            (Ok((_, memory)), Some(spelling)) if object.values_bytes() > LARGE_JSON_BYTES => {
+                return Some(self.large_text(event, object, memory, spelling).await);
+            }
+            (Ok(_), Some(spelling)) => ExtraFields::Values(spelling),
+        };
         Some(text::change(&self.state, &self.bucket, event, object, &extra))
     }
 
-    /// Forgets the keys of these events unless further writes of them were sent.
+    /// Renders an event with large values on another thread.
+    async fn large_text(&self, event: &Arc<WatchEvent>, object: &Object, memory: &Permit, spelling: Spelling) -> Bytes {
+        let state = self.state.clone();
+        let bucket = self.bucket.clone();
+        let event = event.clone();
+        let object = object.clone();
+
+        let bytes = object.values_bytes();
+        let render = move || text::change(&state, &bucket, &event, &object, &ExtraFields::Values(spelling));
+        let text = aside(bytes, render).await;
+
+        // The memory of large siblings stays reserved until the text is sent. Otherwise each slow watcher would keep an
+        // uncounted copy of them.
+        match memory {
+            Permit::Reserved(reservation) => Permit::Reserved(reservation.clone()).attach(text),
+            _ => text,
+        }
+    }
+
+    /// Notes that the client gets `object` for this event, and remembers it if it has later writes than the event.
+    fn note_sent(&mut self, event: &WatchEvent, object: &Object) {
+        self.sent_ahead.remove(&event.key);
+
+        let is_ahead = event.expired_us.is_none() && !event.object.context.covers(&object.context);
+        if is_ahead && self.sent_ahead.len() < AHEAD_MAX {
+            self.sent_ahead.insert(event.key.clone(), object.context.clone());
+        }
+    }
+
+    /// Forgets each key whose events have now caught up with the state that was sent ahead.
     pub(super) fn note_passed(&mut self, events: &[Arc<WatchEvent>]) {
         for event in events {
-            if self.ahead.get(&event.key).is_some_and(|sent| event.object.context.covers(sent)) {
-                self.ahead.remove(&event.key);
+            if self.sent_ahead.get(&event.key).is_some_and(|sent| event.object.context.covers(sent)) {
+                self.sent_ahead.remove(&event.key);
             }
         }
     }
 
+    /// Whether the client has already got the write of this event, with an earlier event.
     pub(super) fn was_sent(&self, event: &WatchEvent) -> bool {
-        event.expired_us.is_none() && self.ahead.get(&event.key).is_some_and(|sent| sent.covers(&event.object.context))
+        // An expiry is not a write, so no context covers it.
+        if event.expired_us.is_some() {
+            return false;
+        }
+        self.sent_ahead.get(&event.key).is_some_and(|sent| sent.covers(&event.object.context))
     }
 }
 
-/// The writes of a key that replicas have reported. A read must find them, because kept entries do not come again,
-/// and a read within a group may lack a majority.
-fn reported_of(key: &str, events: &[Arc<WatchEvent>]) -> CausalContext {
-    let mut all = CausalContext::default();
-    events.iter().filter(|event| event.key == key).for_each(|event| all.join(&event.object.context));
-    all
+/// All writes to `key` that these events report.
+fn reported_writes(key: &str, events: &[Arc<WatchEvent>]) -> CausalContext {
+    let mut writes = CausalContext::default();
+    for event in events {
+        if event.key == key {
+            writes.join(&event.object.context);
+        }
+    }
+    writes
 }
 
-/// Whether readers lose a value at this time, as one replica has `reported`.
+/// Whether readers really lose a value at `at_us`. `reported` is the object of the replica that reports the expiry, and
+/// `read` is what a read of the key has found since.
 fn has_expired(reported: &Object, read: &Object, at_us: u64, conflict: Conflict) -> bool {
+    // The expiry of a version that readers never got, such as one that lost to a later writer, changes nothing.
     let was_shown = reported.etag(at_us.saturating_sub(1), conflict) != reported.etag(at_us, conflict);
+
+    // The version must not have been replaced: either the read still finds it, or the key has been reaped since.
     let is_still_there = read.siblings.iter().any(|sibling| sibling.metadata.expires_us == at_us);
     let was_reaped = !read.context.covers(&reported.context) && read.shown(at_us, conflict).next().is_none();
     was_shown && (is_still_there || was_reaped)

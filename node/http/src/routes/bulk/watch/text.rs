@@ -1,4 +1,6 @@
-//! Events as a client gets them.
+//! Renders the events of a watch in the format of server-sent events. `docs/reference/api-watches.md` describes them.
+//!
+//! An event has the lines `id`, `event` and `data`, and ends with a blank line. The data is JSON on a single line.
 
 use bytes::Bytes;
 use rondo_lines::{Spelling, push_siblings, push_version};
@@ -13,9 +15,9 @@ use crate::routes::kv::documents::seen_fields_version;
 use crate::routes::kv::siblings::rfc3339;
 use crate::state::HttpState;
 
-/// The data of an event.
+/// The data of an event about a key.
 #[derive(Serialize)]
-struct Changed<'a> {
+struct ChangeData<'a> {
     key: &'a str,
     /// `null` after a delete.
     etag: Option<&'a str>,
@@ -23,63 +25,93 @@ struct Changed<'a> {
     modified: String,
 }
 
+/// The data of a `gap` event.
 #[derive(Serialize)]
-struct Lost {
+struct GapData {
     oldest_kept: String,
 }
 
-/// What an event has besides the names of the versions.
-pub(super) enum Extra<'a> {
+/// What the data of an event has besides [`ChangeData`].
+pub(super) enum ExtraFields<'a> {
     Nothing,
     Values(Spelling),
-    /// Why the key could not be read, and the id of the request.
-    Error(&'a Problem, &'a str),
+    /// Why the key could not be read.
+    Error {
+        problem: &'a Problem,
+        request_id: &'a str,
+    },
 }
 
-/// The text of an event that shows this state of its key.
-pub(super) fn change(state: &HttpState, bucket: &str, event: &WatchEvent, object: &Object, extra: &Extra<'_>) -> Bytes {
-    let service = state.service();
-    // The clock of the replica may be ahead.
-    let now_us = service.wall_us().max(event.expired_us.unwrap_or_default());
-    let conflict = service.bucket(bucket).conflict;
-    let (key, tokens) = (Key::new(bucket, &event.key), service.tokens());
-    let seen = object.seen();
-    let has_seen_fields = object.is_document() && matches!(extra, Extra::Values(_));
-    let seen_fields = if has_seen_fields {
-        object.seen_fields_at(seen_fields_version(state), &seen)
-    } else {
-        object.citations().0.into()
-    };
-    let context = key.ok().zip(tokens).map(|(key, tokens)| tokens.seal_with_seen_fields(&key, &seen, &seen_fields));
+/// The text of an event that shows `object` as the state of its key. That is either the event's own object, which has
+/// no values, or one that was read for the event.
+pub(super) fn change(
+    state: &HttpState,
+    bucket: &str,
+    event: &WatchEvent,
+    object: &Object,
+    extra: &ExtraFields<'_>,
+) -> Bytes {
+    // The replica that reports an expiry may have a clock that is ahead of this node's.
+    let now_us = state.service().wall_us().max(event.expired_us.unwrap_or_default());
+    let conflict = state.service().bucket(bucket).conflict;
+    let context = sealed_context(state, bucket, &event.key, object, extra);
+
+    // A client removes the key after an `expire`. So if only one of several siblings expires, the event shows the rest.
     let shown: Vec<&Sibling> = object.shown(now_us, conflict).collect();
     let kind = match shown.len() {
-        // A client removes the key after an `expire`. So the end of one sibling is reported by what is left.
         0 if event.expired_us.is_some() => "expire",
         0 => "delete",
         1 => "put",
         _ => "conflict",
     };
+
     let etag = object.etag(now_us, conflict);
-    let modified = object.siblings.iter().map(|sibling| sibling.metadata.modified_us).max();
-    let changed = Changed {
+    let modified_us = object.siblings.iter().map(|sibling| sibling.metadata.modified_us).max();
+    let data = ChangeData {
         key: &event.key,
         etag: etag.as_ref().map(|etag| etag.as_str()),
         context: context.as_deref().unwrap_or_default(),
-        modified: rfc3339(modified.unwrap_or(now_us)),
+        modified: rfc3339(modified_us.unwrap_or(now_us)),
     };
-    let mut text = format!("id: {}\nevent: {kind}\ndata: {}", event.id, json_text(&changed)).into_bytes();
-    // The further fields go before the closing brace.
+    let mut text = format!("id: {}\nevent: {kind}\ndata: {}", event.id, json_text(&data)).into_bytes();
+
+    // Remove the closing brace, to append the extra fields.
     text.pop();
     match extra {
-        Extra::Nothing => {}
-        Extra::Values(spelling) => push_values(&mut text, &shown, *spelling),
-        Extra::Error(problem, id) => text.extend_from_slice(&[br#","error":"#, &problem.json(id)[..]].concat()),
+        ExtraFields::Nothing => {}
+        ExtraFields::Values(spelling) => push_values(&mut text, &shown, *spelling),
+        ExtraFields::Error { problem, request_id } => {
+            text.extend_from_slice(&[br#","error":"#, &problem.json(request_id)[..]].concat());
+        }
     }
     text.extend_from_slice(b"}\n\n");
     text.into()
 }
 
-/// Appends the fields of a dump's line. They have no line ends, which would end the data.
+/// The event's `context`, with which a client can replace the versions of `object`.
+fn sealed_context(
+    state: &HttpState,
+    bucket: &str,
+    key: &str,
+    object: &Object,
+    extra: &ExtraFields<'_>,
+) -> Option<String> {
+    let key = Key::new(bucket, key).ok()?;
+    let tokens = state.service().tokens()?;
+    let seen = object.seen();
+
+    // If the client gets a document's value, the context records which fields it has seen. Otherwise the same part of
+    // the context carries the key's receipts, by which retries are recognised.
+    let shows_document = object.is_document() && matches!(extra, ExtraFields::Values(_));
+    let seen_fields = if shows_document {
+        object.seen_fields_at(seen_fields_version(state), &seen)
+    } else {
+        object.citations().0.into()
+    };
+    Some(tokens.seal_with_seen_fields(&key, &seen, &seen_fields))
+}
+
+/// Appends the values as the fields of a dump's line. These contain no newline, which would end the event's data.
 fn push_values(text: &mut Vec<u8>, versions: &[&Sibling], spelling: Spelling) {
     match versions {
         [] => {}
@@ -96,11 +128,11 @@ fn push_values(text: &mut Vec<u8>, versions: &[&Sibling], spelling: Spelling) {
 
 /// Tells the client that it may have missed writes before this id.
 pub(super) fn gap(oldest: u64) -> Bytes {
-    let data = json_text(&Lost { oldest_kept: oldest.to_string() });
+    let data = json_text(&GapData { oldest_kept: oldest.to_string() });
     format!("id: {oldest}\nevent: gap\ndata: {data}\n\n").into()
 }
 
-/// Tells the client that it has caught up.
+/// Tells a client with `once=true` that it has caught up.
 pub(super) fn end(id: u64) -> Bytes {
     format!("id: {id}\nevent: end\ndata: {{\"id\":\"{id}\"}}\n\n").into()
 }

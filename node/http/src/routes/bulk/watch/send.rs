@@ -1,0 +1,126 @@
+//! Sends events and comments to the client of a watch. Both live and missed events pass through here.
+//!
+//! Events that the client has not asked for are dropped. Some of the others need their key to be read first, which is
+//! done for several events at a time. An event with an empty key is a *gap*: it says that writes may be missing.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rondo_server::{WatchEvent, WatchPosition};
+
+use super::reads::{KeyReader, ReadResults};
+use super::text::{self, ExtraFields};
+use super::{Stopped, Watcher};
+
+impl Watcher {
+    /// Sends events in order. Each comes with the position that the client has after it.
+    pub(super) async fn send_events(
+        &mut self,
+        mut events: Vec<(Arc<WatchEvent>, WatchPosition)>,
+    ) -> Result<(), Stopped> {
+        // A bucket with a change feed always reports expiries.
+        let has_change_feed = self.has_change_feed();
+        let with_expiries = self.with_expiries || has_change_feed;
+        events.retain(|(event, _)| {
+            let is_gap = event.key.is_empty();
+            let is_wanted_kind = with_expiries || event.expired_us.is_none();
+            is_gap || (is_wanted_kind && event.key.starts_with(&self.prefix))
+        });
+
+        let (events, positions): (Vec<_>, Vec<_>) = events.into_iter().unzip();
+        let mut remaining = &events[..];
+        let mut positions = positions.into_iter();
+
+        while !remaining.is_empty() {
+            // A read can wait a long time for the rate limits of its bucket or token, so notice a disconnect meanwhile.
+            let (count, reads) = tokio::select! {
+                biased;
+                read = self.reader.read_first_keys(remaining) => read,
+                () = self.pieces.closed() => return Err(Stopped::Ended),
+            };
+            let (ready, later) = remaining.split_at(count);
+
+            for (event, position) in ready.iter().zip(&mut positions) {
+                // With a change feed, a failed read ends the response. The client resumes from an earlier id, and gets
+                // the key once it can be read. Otherwise the event is sent with the error.
+                let follows_feed = has_change_feed && !self.reader.is_provisional;
+                if follows_feed && reads.get(&event.key).is_some_and(Result::is_err) {
+                    return Err(Stopped::Ended);
+                }
+                self.send_event(event, position, &reads).await?;
+            }
+
+            self.reader.note_passed(ready);
+            remaining = later;
+        }
+        Ok(())
+    }
+
+    /// Moves the client to `position`, and sends the event unless it would tell the client nothing new.
+    async fn send_event(
+        &mut self,
+        event: &Arc<WatchEvent>,
+        position: WatchPosition,
+        reads: &ReadResults,
+    ) -> Result<(), Stopped> {
+        self.wait_for_client_in_turn().await?;
+        self.position = position;
+
+        // At a gap, writes may be lost, so a key can return to a state that the client has got before.
+        let is_gap = event.key.is_empty();
+        if is_gap {
+            self.reader.sent_ahead.clear();
+        }
+
+        let text = if self.reader.needs_read(event) {
+            self.reader.text(event, reads).await
+        } else if self.reader.was_sent(event) {
+            None
+        } else {
+            Some(self.shared_text(event))
+        };
+
+        if let Some(text) = text {
+            self.send(text).await?;
+        }
+        Ok(())
+    }
+
+    /// The text of an event that needs no read. It is the same for all watchers, so only the first one renders it.
+    fn shared_text(&self, event: &WatchEvent) -> Bytes {
+        let is_gap = event.key.is_empty();
+        if is_gap {
+            return text::gap(event.id);
+        }
+
+        let KeyReader { state, bucket, .. } = &self.reader;
+        event.text.get_or_init(|| text::change(state, bucket, event, &event.object, &ExtraFields::Nothing)).clone()
+    }
+
+    /// Sends a comment with the current id, from which the client can resume although nothing was written.
+    pub(super) async fn send_comment(&self, comment: &str) -> Result<(), Stopped> {
+        self.send(format!("id: {}\n: {comment}\n\n", self.position.id).into()).await
+    }
+
+    /// Sends the text of an event or a comment. It must have the id of the current position, and end in a blank line.
+    pub(super) async fn send(&self, mut piece: Bytes) -> Result<(), Stopped> {
+        // If the client has got further than its id says, add a `resume` field before the blank line.
+        if self.position.is_beyond_id() {
+            let without_blank_line = &piece[..piece.len() - 1];
+            let resume = format!("resume: {}\n\n", self.position);
+            piece = [without_blank_line, resume.as_bytes()].concat().into();
+        }
+
+        // Nothing is sent once the access token is revoked or has expired.
+        self.reader.client.confirm(&self.reader.state).map_err(|_| Stopped::Ended)?;
+
+        // Converting a bucket to another mode rewrites its keys, which is no news for the client. So the watch ends.
+        // The client resumes when the bucket is open again, and gets a gap.
+        let bucket = self.reader.state.service().bucket(&self.reader.bucket);
+        if bucket.state.is_closed() || bucket.state.converted_us != self.converted_us {
+            return Err(Stopped::Ended);
+        }
+
+        self.pieces.send(piece).await.map_err(|_| Stopped::Ended)
+    }
+}
