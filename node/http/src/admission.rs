@@ -1,5 +1,14 @@
-//! Admission control: [`HttpState::admit`] gives a permit, or a 429 with a counted [`Reason`]. A request above a limit is
-//! refused before any work, instead of waiting in a queue until its deadline (`docs/decisions/0050-overload.md`).
+//! Admission control: decides whether this node starts a request, or refuses it with a 429.
+//!
+//! A request above a limit is refused before any work is done, instead of waiting in a queue until its deadline
+//! (`docs/decisions/0050-overload.md`). The router calls [`HttpState::admit`] when a request arrives, and handlers call
+//! it again before each costly step, such as reading a body. The caller names the step with a [`Class`], and gets
+//! either a [`Permit`] to hold during the step, or a 429 with a [`Reason`].
+//!
+//! There are three kinds of limit:
+//! - [`in_flight`] has fixed limits on concurrent requests and on their bytes.
+//! - [`backlog`] refuses a request that would probably miss its timeout, given how fast the node is at present.
+//! - A bucket or an access token can have a limit on its requests per second.
 
 pub(crate) mod backlog;
 pub(crate) mod budget;
@@ -29,10 +38,11 @@ use crate::request::restoring;
 use crate::state::HttpState;
 pub(crate) use reason::Reason;
 
-/// Smallest value that is counted while it is read or sent. All smaller ones together take little memory.
+/// The smallest value that counts against a limit while it is read or sent. Smaller values take little memory, even
+/// all together.
 const LARGE_BYTES: usize = 64 << 10;
 
-/// What a request, or a step of it, asks to be admitted as. Sizes are in bytes.
+/// The kind of request or step to admit, which determines the limits that apply. Sizes are in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Class<'a> {
     /// Always admitted, so that probes and operators get answers in an overload.
@@ -41,9 +51,9 @@ pub(crate) enum Class<'a> {
     Request,
     /// A request that holds pages of keys.
     Listing,
-    /// One more request in this second, for the access token.
+    /// A request that counts against the rate limit of the client's access token.
     TokenRate,
-    /// The same for the bucket with this name and these limits.
+    /// A request that counts against the rate limit of the bucket with this name.
     BucketRate(&'a str, &'a RateLimits),
     /// A body that is about to be read; see [`Permit::grow_to`].
     Upload,
@@ -53,7 +63,8 @@ pub(crate) enum Class<'a> {
     Response(usize),
     /// A transaction with a body of this size that waits for another one on the same key.
     Queued(usize),
-    /// A read that goes to the coordinator. This class and the following ones want [`Permit::complete`].
+    /// A read that goes to the coordinator. For this class and the following ones, the caller reports the result with
+    /// [`Permit::complete`].
     Read(Work),
     /// A write that goes to the coordinator.
     Write(Work),
@@ -63,64 +74,87 @@ pub(crate) enum Class<'a> {
     Page(Work),
 }
 
-/// What was admitted. It counts until this is dropped.
+/// An admitted request or step. It counts against its limit until the permit is dropped.
 #[derive(Debug, Default)]
 pub(crate) enum Permit {
+    /// Counts against no limit.
     #[default]
     Free,
+    /// A part of one fixed limit.
     Held(Held),
-    Listing {
-        _listing: Held,
-        _request: Held,
-    },
+    /// A listing counts against the limits on both listings and requests.
+    Listing { _listing: Held, _request: Held },
+    /// A request that the coordinator is working on.
     InBacklog(Admitted),
+    /// A part of the memory budget.
     Reserved(Arc<Reservation>),
 }
 
 impl HttpState {
     /// Admits a request or a step of it, or returns a 429.
     pub(crate) fn admit(&self, class: Class<'_>, client: &Client) -> Result<Permit, Problem> {
-        let (limits, now) = (&self.shared.in_flight, || self.service().now());
-        let take = |what, amount| limits.take(what, amount, client);
-        let request = || match memory::is_scarce() {
-            true => Err(refused(Reason::Memory, "this node is low on memory")),
-            false => take(Limited::Requests, 1),
-        };
+        let limits = &self.shared.in_flight;
+        let hold = |what, amount| limits.take(what, amount, client).map(Permit::Held);
+
         match class {
             Class::Free => Ok(Permit::Free),
-            Class::Request => request().map(Permit::Held),
-            Class::Listing => Ok(Permit::Listing { _listing: take(Limited::Listings, 1)?, _request: request()? }),
-            Class::TokenRate => match client.sender().map(|sender| sender.rate.admit(now())) {
-                Some(Err(wait)) => Err(over_limit(Reason::TokenRate, "the access token", wait)),
-                _ => Ok(Permit::Free),
-            },
-            Class::BucketRate(name, rate) => match rate.admit(now()) {
+            Class::Request => self.hold_request(client).map(Permit::Held),
+            Class::Listing => {
+                let listing = limits.take(Limited::Listings, 1, client)?;
+                let request = self.hold_request(client)?;
+                Ok(Permit::Listing { _listing: listing, _request: request })
+            }
+
+            Class::TokenRate => {
+                if let Some(sender) = client.sender()
+                    && let Err(wait) = sender.rate.admit(self.service().now())
+                {
+                    return Err(over_limit(Reason::TokenRate, "the access token", wait));
+                }
+                Ok(Permit::Free)
+            }
+            Class::BucketRate(name, rate) => match rate.admit(self.service().now()) {
                 Err(wait) => Err(over_limit(Reason::BucketRate, &format!("the bucket {name}"), wait)),
                 Ok(()) => Ok(Permit::Free),
             },
-            Class::Upload => take(Limited::UploadBytes, 0).map(Permit::Held),
+
+            Class::Upload => hold(Limited::UploadBytes, 0),
             Class::Download(now) => match limits.expected_read(client, now) {
                 0 => Ok(Permit::Free),
-                bytes => take(Limited::ReadBytes, bytes).map(Permit::Held),
+                bytes => hold(Limited::ReadBytes, bytes),
             },
             Class::Response(bytes) if bytes < LARGE_BYTES => Ok(Permit::Free),
-            Class::Response(bytes) => take(Limited::ResponseBytes, bytes).map(Permit::Held),
-            Class::Queued(bytes) => take(Limited::QueuedBytes, bytes.max(limits.bytes_per_request())).map(Permit::Held),
-            Class::Read(work) => enter(&self.reads, work, client),
-            Class::Write(work) => {
-                enter(&self.shared.writes, work, client).map_err(|refused| refused.outcome(Outcome::NotApplied))
+            Class::Response(bytes) => hold(Limited::ResponseBytes, bytes),
+            Class::Queued(bytes) => {
+                // The minimum size makes this limit on bytes also a limit on the number of queued transactions.
+                let counted_bytes = bytes.max(limits.bytes_per_request());
+                hold(Limited::QueuedBytes, counted_bytes)
             }
-            Class::Transaction(work) => enter(&self.shared.transactions, work, client),
-            Class::Page(work) => enter(&self.shared.listings, work, client),
+
+            Class::Read(work) => enter_backlog(&self.reads, work, client),
+            Class::Write(work) => {
+                enter_backlog(&self.shared.writes, work, client).map_err(|refused| refused.outcome(Outcome::NotApplied))
+            }
+            Class::Transaction(work) => enter_backlog(&self.shared.transactions, work, client),
+            Class::Page(work) => enter_backlog(&self.shared.listings, work, client),
         }
     }
 
-    /// Counts a request towards the limits of its bucket, and returns them. A bucket that is lost refuses it.
+    /// Counts one more request in flight, unless the node has too many or is low on memory.
+    fn hold_request(&self, client: &Client) -> Result<Held, Problem> {
+        if memory::is_scarce() {
+            return Err(refused(Reason::Memory, "this node is low on memory"));
+        }
+        self.shared.in_flight.take(Limited::Requests, 1, client)
+    }
+
+    /// Checks that a bucket can serve a request, and counts the request against the bucket's rate limits. Returns
+    /// those limits, if it has any. A bucket whose data is lost refuses the request.
     pub(crate) fn admit_to(&self, bucket: &str, client: &Client) -> Result<Option<Arc<RateLimits>>, Problem> {
         self.admit_operation(bucket, None, client)
     }
 
-    /// The same for a request on one key.
+    /// Like [`Self::admit_to`], for a request on one key.
     pub(crate) fn admit_to_key(&self, key: &Key, client: &Client) -> Result<Option<Arc<RateLimits>>, Problem> {
         self.admit_operation(key.bucket(), Some(key), client)
     }
@@ -136,7 +170,9 @@ impl HttpState {
         if let Some(mistakes) = &client.mistakes {
             mistakes.refuse_if_strict(&self.service().bucket(bucket))?;
         }
+
         self.service().count_operation(bucket, key, client.token_name());
+
         let Some(rate) = self.service().buckets().rate_limits(bucket) else { return Ok(None) };
         self.admit(Class::BucketRate(bucket, &rate), &Client::ANYONE)?;
         Ok(Some(rate))
@@ -144,43 +180,44 @@ impl HttpState {
 }
 
 impl Permit {
-    /// Lets an upload have this size in total, or returns a 429.
+    /// Raises an upload's permit to this total size, or returns a 429.
     pub(crate) fn grow_to(&mut self, bytes: usize) -> Result<(), Problem> {
         if let Self::Held(held) = self { held.grow_to(bytes) } else { Ok(()) }
     }
 
-    /// Notes how the coordinator has answered. The backlog learns from this how much the node gets done.
-    pub(crate) fn complete<T>(self, answer: &Result<T, Failure>, now: Now) {
+    /// Reports the coordinator's result, from which the backlog measures how fast the node is.
+    pub(crate) fn complete<T>(self, result: &Result<T, Failure>, now: Now) {
         if let Self::InBacklog(admitted) = self {
-            admitted.end(Ending::of(answer), now);
+            admitted.end(Ending::of(result), now);
         }
     }
 
-    /// Keeps the permit until the value is sent.
+    /// Ties the permit to a value, so that the permit is held until the value has been sent and dropped.
     pub(crate) fn attach(self, value: Bytes) -> Bytes {
-        if let Self::Free = self { value } else { Bytes::from_owner(Sending { value, _permit: self }) }
+        if let Self::Free = self { value } else { Bytes::from_owner(ValueWithPermit { value, _permit: self }) }
     }
 }
 
-struct Sending {
+/// A value in a response, with the permit that accounts for its memory.
+struct ValueWithPermit {
     value: Bytes,
     _permit: Permit,
 }
 
-impl AsRef<[u8]> for Sending {
+impl AsRef<[u8]> for ValueWithPermit {
     fn as_ref(&self) -> &[u8] {
         &self.value
     }
 }
 
-fn enter(backlog: &Arc<Backlog>, work: Work, client: &Client) -> Result<Permit, Problem> {
+fn enter_backlog(backlog: &Arc<Backlog>, work: Work, client: &Client) -> Result<Permit, Problem> {
     match backlog.admit(work, client) {
         Some(admitted) => Ok(Permit::InBacklog(admitted)),
         None => Err(refused(Reason::Backlog, "too many requests are waiting for disks or other nodes")),
     }
 }
 
-/// The problem of a request above the rate of its bucket or token.
+/// The 429 for a request that exceeds the rate limit of its bucket or access token. `whose` names that bucket or token.
 pub(crate) fn over_limit(reason: Reason, whose: &str, wait: Duration) -> Problem {
     refused(reason, &format!("{whose} has reached its limit on this node")).retry_after(wait)
 }

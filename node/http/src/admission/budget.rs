@@ -1,7 +1,8 @@
-//! How requests use the node's [`Budget`].
+//! How request handlers reserve memory from the node's [`Budget`].
 //!
-//! A request waits for the memory of one operation, so that it makes progress. It runs further ones at the same time only while
-//! the budget has room for them.
+//! The budget is a number of bytes that requests share, and a [`Reservation`] is one request's part of it. A request
+//! waits for the memory of one operation, so that it always makes progress. It runs further operations at the same time
+//! only while the budget has room for them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,38 +22,46 @@ use crate::state::HttpState;
 pub(crate) const OPERATION_BYTES: usize = 16 << 10;
 
 impl HttpState {
-    /// An empty reservation.
+    /// An empty reservation. What it grows to counts towards the share of the client's access token.
     pub(crate) fn reservation(&self, client: &Client) -> Reservation {
-        self.shared.budget.reservation(client.sender().map(|sender| xxh3_64(sender.name.as_bytes())))
+        let token_hash = client.sender().map(|sender| xxh3_64(sender.name.as_bytes()));
+        self.shared.budget.reservation(token_hash)
     }
 
     /// Waits for the memory of a patch or an addition. However small its body is, it rewrites the whole stored value.
+    /// Returns `None` if the stored value is small, or if its size is not known here.
     pub(crate) async fn reserve_edit(
         &self,
         client: &Client,
         key: &Key,
         timeout: Duration,
     ) -> Result<Option<Reservation>, Problem> {
-        let Some(bytes) = self.service().measure(key).await.filter(|bytes| *bytes >= LARGE_BYTES) else {
+        let Some(stored_bytes) = self.service().measure(key).await else { return Ok(None) };
+        if stored_bytes < LARGE_BYTES {
             return Ok(None);
-        };
+        }
+
+        // The wait leaves half of the timeout for the write itself.
         let memory = self.reservation(client);
-        let reserved = reserve(&memory, Budget::WRITE_COPIES * bytes, timeout / 2).await;
-        reserved.map(|()| Some(memory)).map_err(|refused| refused.outcome(Outcome::NotApplied))
+        match reserve(&memory, Budget::WRITE_COPIES * stored_bytes, timeout / 2).await {
+            Ok(()) => Ok(Some(memory)),
+            Err(refused) => Err(refused.outcome(Outcome::NotApplied)),
+        }
     }
 
     /// Memory for one more operation on a value of this size, if there is room now.
     pub(crate) fn try_reserve(&self, client: &Client, value_bytes: usize) -> Option<Reservation> {
-        Some(self.reservation(client)).filter(|memory| memory.try_resize(OPERATION_BYTES + value_bytes))
+        let memory = self.reservation(client);
+        if memory.try_resize(OPERATION_BYTES + value_bytes) { Some(memory) } else { None }
     }
 }
 
-/// Waits until the reservation has this size, or returns a 429.
+/// Waits until the reservation has this size. Returns a 429 if that takes longer than `patience`.
 pub(crate) async fn reserve(memory: &Reservation, bytes: usize, patience: Duration) -> Result<(), Problem> {
     if memory.resize(bytes, patience).await { Ok(()) } else { Err(exhausted()) }
 }
 
-/// Counts the end of a response until it is sent.
+/// Resizes a reservation to the last part of a response, and keeps it until that part has been sent.
 pub(crate) fn until_sent(memory: impl Into<Arc<Reservation>>, text: impl Into<Bytes>) -> Bytes {
     let memory = memory.into();
     let text = text.into();
@@ -60,6 +69,7 @@ pub(crate) fn until_sent(memory: impl Into<Arc<Reservation>>, text: impl Into<By
     Permit::Reserved(memory).attach(text)
 }
 
+/// The 429 for a request that has found no room in the budget.
 pub(crate) fn exhausted() -> Problem {
     let detail = "other requests are using this node's memory budget, or the access token's share of it";
     Problem::new(Kind::Refused(Reason::MemoryBudget), detail)

@@ -1,7 +1,11 @@
-//! Watchers that catch up take turns, because each holds pages of changes in memory.
+//! Limits the memory of watchers that catch up, that is, read the changes that they missed from the change feed.
 //!
-//! One that has no turn waits, and holds nothing but its place. A turn ends when others wait, so a slow client with a long
-//! backlog does not keep them out.
+//! Each such watcher holds pages of changes in memory, so they take turns. A watcher without a turn waits, and holds
+//! nothing but its place in the queue. A turn ends when others are waiting, so that a slow client that is far behind
+//! does not keep them out.
+//!
+//! After catching up, a watcher remembers which events it has sent ([`Sent`]), so that it does not send them twice.
+//! That memory has its own limit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,51 +15,57 @@ use rondo_server::{CATCH_UP_BYTES, Sent};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-/// Maximum number of turns. The other members answer the questions of all of them.
+/// Maximum number of turns. The other members have to serve the requests of every watcher that has a turn.
 const TURNS_MAX: usize = 16;
-/// How long a turn lasts although others wait.
+/// A turn lasts at least this long, even if others are waiting.
 const TURN_MIN: Duration = Duration::from_secs(2);
 
 /// The memory of a node for watchers that catch up.
 #[derive(Debug)]
 pub(crate) struct CatchUps {
+    /// One permit for each turn.
     turns: Arc<Semaphore>,
+    /// The number of watchers that are waiting for a turn.
     waiting: AtomicUsize,
-    /// The bytes for what watchers remember afterwards.
+    /// One permit for each byte that watchers may use to remember the events that they have sent.
     remembered: Arc<Semaphore>,
 }
 
 /// The right to catch up, until this is dropped.
 pub(crate) struct CatchUpTurn {
-    all: Arc<CatchUps>,
+    catch_ups: Arc<CatchUps>,
     began: Instant,
     _permit: OwnedSemaphorePermit,
 }
 
-/// Counts a watcher while it waits, also if its client goes away.
-struct Waiting<'a>(&'a AtomicUsize);
+/// Takes a watcher off the waiting count when dropped, which also happens if its client goes away during the wait.
+struct WaitingWatcher<'a>(&'a AtomicUsize);
 
 impl CatchUps {
     /// Turns get this many bytes together, and what is remembered afterwards gets half as many.
     pub(crate) fn new(bytes_max: u64) -> Arc<Self> {
         let bytes = usize::try_from(bytes_max).unwrap_or(usize::MAX).clamp(CATCH_UP_BYTES, TURNS_MAX * CATCH_UP_BYTES);
-        let [turns, remembered] = [bytes / CATCH_UP_BYTES, bytes / 2].map(Semaphore::new).map(Arc::new);
+        let turns = Arc::new(Semaphore::new(bytes / CATCH_UP_BYTES));
+        let remembered = Arc::new(Semaphore::new(bytes / 2));
+
         Arc::new(Self { turns, waiting: AtomicUsize::new(0), remembered })
     }
 
     /// Waits for a turn, behind those that came earlier.
     pub(crate) async fn turn(self: Arc<Self>) -> CatchUpTurn {
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        let waiting = Waiting(&self.waiting);
+        let waiting = WaitingWatcher(&self.waiting);
         let permit = self.turns.clone().acquire_owned().await.expect("invariant: the semaphore is never closed");
         drop(waiting);
-        CatchUpTurn { all: self, began: Instant::now(), _permit: permit }
+
+        CatchUpTurn { catch_ups: self, began: Instant::now(), _permit: permit }
     }
 
-    /// Cuts down what a watcher remembers until there is room for it. Events that it forgets can come twice.
+    /// Cuts down what a watcher remembers until there is room for it. Its client may get the forgotten events twice.
     pub(crate) fn make_room(&self, sent: &mut Sent) -> OwnedSemaphorePermit {
         loop {
-            match self.remembered.clone().try_acquire_many_owned(sent.bytes().try_into().unwrap_or(u32::MAX)) {
+            let bytes = sent.bytes().try_into().unwrap_or(u32::MAX);
+            match self.remembered.clone().try_acquire_many_owned(bytes) {
                 Ok(room) => return room,
                 Err(_) => sent.halve(),
             }
@@ -66,11 +76,11 @@ impl CatchUps {
 impl CatchUpTurn {
     /// Whether it is time to let another watcher go on.
     pub(crate) fn is_over(&self) -> bool {
-        self.all.waiting.load(Ordering::Relaxed) > 0 && self.began.elapsed() >= TURN_MIN
+        self.catch_ups.waiting.load(Ordering::Relaxed) > 0 && self.began.elapsed() >= TURN_MIN
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaitingWatcher<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }

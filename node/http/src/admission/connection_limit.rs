@@ -1,8 +1,15 @@
 //! The limit on open client connections.
 //!
-//! At `limits.connections`, a new connection replaces the one that has been idle longest, so that idle clients do not
-//! lock out others. If none is idle, it replaces one of a client that has [far more](crate::admission::connection_share). Otherwise
-//! it is refused.
+//! The accept loop takes a [`ConnectionPermit`] for each new connection. Through its permit, the connection reports
+//! whether it is idle or busy, and learns when it has to close. Once `limits.connections` are open:
+//!
+//! 1. A new connection replaces the one that has been idle longest, so that idle clients do not lock out others.
+//! 2. If none is idle, it replaces a busy connection of a client that has far more connections than its own client
+//!    (see [`connection_share`](crate::admission::connection_share)).
+//! 3. Otherwise it is refused.
+//!
+//! Finding idle connections takes a scan of all open ones. So scans are spaced out, and each collects several
+//! *candidates* for later new connections to replace.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -21,29 +28,42 @@ const IDLE_MIN: Duration = Duration::from_secs(1);
 const CANDIDATES_MAX: usize = 64;
 /// Minimum time between two scans.
 const SCAN_INTERVAL: Duration = Duration::from_millis(10);
+/// The value of `idle_since_us` while a connection is busy.
+const BUSY: u64 = 0;
 
 pub(crate) struct ConnectionLimit {
     connections_max: usize,
+    /// Times are kept as microseconds after this instant, so that they fit into an atomic.
     origin: Instant,
-    state: Mutex<State>,
+    state: Mutex<OpenConnections>,
 }
 
 #[derive(Default)]
-struct State {
+struct OpenConnections {
+    /// The open connections, by number.
     connections: HashMap<u64, Arc<ConnectionState>>,
     shares: ConnectionShares,
-    next: u64,
-    /// Idle connections: when each became idle (µs after the origin), and its number. The longest idle one is last.
-    candidates: Vec<(u64, u64)>,
+    /// The number of the newest connection.
+    last_number: u64,
+    /// The idle connections that the last scan collected. The one that has been idle longest is last.
+    candidates: Vec<IdleCandidate>,
+    /// The earliest time for the next scan.
     next_scan_us: u64,
     /// Whether the last scan found more idle connections than it collected.
     has_more_idle: bool,
 }
 
+/// A connection that was idle during a scan. Candidates are ordered by when they became idle.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct IdleCandidate {
+    idle_since_us: u64,
+    number: u64,
+}
+
 /// What a connection reports about itself.
 struct ConnectionState {
     client: ClientAddress,
-    /// When the connection became idle, in µs after the origin, at least 1. 0 while it is busy.
+    /// When the connection became idle, in µs after the origin, or [`BUSY`].
     idle_since_us: AtomicU64,
     /// Whether it must close even if it is busy.
     is_displaced: AtomicBool,
@@ -72,21 +92,26 @@ pub(crate) enum PermitSource {
 
 impl ConnectionLimit {
     pub(crate) fn new(connections_max: u64) -> Arc<Self> {
-        let places = usize::try_from(connections_max).unwrap_or(usize::MAX);
-        Arc::new(Self { connections_max: places, origin: Instant::now(), state: Mutex::default() })
+        let connections_max = usize::try_from(connections_max).unwrap_or(usize::MAX);
+        Arc::new(Self { connections_max, origin: Instant::now(), state: Mutex::default() })
     }
 
     /// A permit for a new connection. `None` if the limit is reached and no connection makes room.
     pub(crate) fn take(self: &Arc<Self>, address: IpAddr) -> Option<(ConnectionPermit, PermitSource)> {
-        let (client, now_us) = (ClientAddress::from(address), self.now_us());
+        let client = ClientAddress::from(address);
+        let now_us = self.now_us();
         let mut state = self.state.lock();
-        let source = match state.connections.len() < self.connections_max {
-            true => PermitSource::Free,
-            false if state.make_room(now_us) => PermitSource::ReplacedIdle,
-            false => state.make_room_for(client, now_us)?,
+
+        let source = if state.connections.len() < self.connections_max {
+            PermitSource::Free
+        } else if state.replace_idle(now_us) {
+            PermitSource::ReplacedIdle
+        } else {
+            state.make_room_from_larger_client(client, now_us)?
         };
-        state.next += 1;
-        let number = state.next;
+
+        state.last_number += 1;
+        let number = state.last_number;
         let connection = Arc::new(ConnectionState {
             client,
             idle_since_us: AtomicU64::new(now_us),
@@ -95,54 +120,70 @@ impl ConnectionLimit {
         });
         state.connections.insert(number, connection.clone());
         state.shares.insert(client, number);
-        Some((ConnectionPermit(Arc::new(PermitInner { limit: self.clone(), number, state: connection })), source))
+
+        let permit = PermitInner { limit: self.clone(), number, state: connection };
+        Some((ConnectionPermit(Arc::new(permit)), source))
     }
 
     fn now_us(&self) -> u64 {
         self.us_at(Instant::now())
     }
 
+    /// The microseconds from the origin to `time`. The result is at least 1, so that it never equals [`BUSY`].
     fn us_at(&self, time: Instant) -> u64 {
         (time.duration_since(self.origin).as_micros() as u64).max(1)
     }
 }
 
-impl State {
+impl OpenConnections {
     fn remove(&mut self, number: u64) -> Option<Arc<ConnectionState>> {
-        self.connections.remove(&number).inspect(|place| self.shares.remove(place.client, number))
+        let connection = self.connections.remove(&number)?;
+        self.shares.remove(connection.client, number);
+        Some(connection)
     }
 
-    /// Makes room if another client has far more than this one, so that it cannot use up the candidates either.
-    fn make_room_for(&mut self, client: ClientAddress, now_us: u64) -> Option<PermitSource> {
+    /// Makes room for `client` if another client has far more connections.
+    fn make_room_from_larger_client(&mut self, client: ClientAddress, now_us: u64) -> Option<PermitSource> {
         let displaced = self.shares.displaced_by(client, self.connections.len())?;
+
+        // The larger client may have used up the candidates although more connections are idle. Scan again at once,
+        // rather than close a busy connection.
         if self.has_more_idle {
             self.next_scan_us = now_us;
-            if self.make_room(now_us) {
+            if self.replace_idle(now_us) {
                 return Some(PermitSource::ReplacedIdle);
             }
         }
-        let place = self.remove(displaced)?;
-        place.is_displaced.store(true, Ordering::Relaxed);
-        place.close_request.notify_one();
+
+        let connection = self.remove(displaced)?;
+        connection.is_displaced.store(true, Ordering::Relaxed);
+        connection.close_request.notify_one();
         Some(PermitSource::DisplacedBusy)
     }
 
     /// Tells the connection that has been idle longest to close. Returns false if none is idle.
-    fn make_room(&mut self, now_us: u64) -> bool {
-        self.close_idlest() || (self.scan_idle(now_us) && self.close_idlest())
+    fn replace_idle(&mut self, now_us: u64) -> bool {
+        if self.close_idlest() {
+            return true;
+        }
+        self.scan_idle(now_us) && self.close_idlest()
     }
 
     /// Tells the next candidate that is still idle to close. Returns false if there is none.
     fn close_idlest(&mut self) -> bool {
-        while let Some((since_us, number)) = self.candidates.pop() {
-            let still = |place: &Arc<ConnectionState>| place.idle_since_us.load(Ordering::Relaxed) == since_us;
-            if self.connections.get(&number).is_some_and(still)
-                && let Some(place) = self.remove(number)
-            {
-                place.close_request.notify_one();
+        while let Some(candidate) = self.candidates.pop() {
+            // The connection may have closed, or served a request, since the scan.
+            let Some(connection) = self.connections.get(&candidate.number) else { continue };
+            if connection.idle_since_us.load(Ordering::Relaxed) != candidate.idle_since_us {
+                continue;
+            }
+
+            if let Some(connection) = self.remove(candidate.number) {
+                connection.close_request.notify_one();
                 return true;
             }
         }
+
         false
     }
 
@@ -152,10 +193,16 @@ impl State {
             return false;
         }
         self.next_scan_us = now_us + SCAN_INTERVAL.as_micros() as u64;
+
         let idle_before_us = now_us.saturating_sub(IDLE_MIN.as_micros() as u64);
-        let idle =
-            self.connections.iter().map(|(&number, place)| (place.idle_since_us.load(Ordering::Relaxed), number));
-        self.candidates.extend(idle.filter(|&(since_us, _)| (1..=idle_before_us).contains(&since_us)));
+        for (&number, connection) in &self.connections {
+            let idle_since_us = connection.idle_since_us.load(Ordering::Relaxed);
+            if idle_since_us != BUSY && idle_since_us <= idle_before_us {
+                self.candidates.push(IdleCandidate { idle_since_us, number });
+            }
+        }
+
+        // Keep the connections that have been idle longest, in the order in which `pop` needs them.
         self.has_more_idle = self.candidates.len() > CANDIDATES_MAX;
         self.candidates.sort_unstable();
         self.candidates.truncate(CANDIDATES_MAX);
@@ -165,25 +212,27 @@ impl State {
 }
 
 impl ConnectionPermit {
-    /// Marks the connection as idle since this time.
+    /// Marks the connection as idle since this time, unless it is idle already.
     pub(crate) fn mark_idle(&self, since: Instant) {
         let since_us = &self.0.state.idle_since_us;
-        if since_us.load(Ordering::Relaxed) == 0 {
+        if since_us.load(Ordering::Relaxed) == BUSY {
             since_us.store(self.0.limit.us_at(since), Ordering::Relaxed);
         }
     }
 
     /// Marks the connection as busy with a request.
     pub(crate) fn mark_busy(&self) {
-        self.0.state.idle_since_us.store(0, Ordering::Relaxed);
+        self.0.state.idle_since_us.store(BUSY, Ordering::Relaxed);
     }
 
-    /// Waits until a new connection needs the place of this one. This one must then close.
+    /// Waits until a new connection replaces this one, which must then close.
     pub(crate) async fn close_requested(&self) {
         let state = &self.0.state;
         loop {
             state.close_request.notified().await;
-            if state.is_displaced.load(Ordering::Relaxed) || state.idle_since_us.load(Ordering::Relaxed) != 0 {
+
+            // A connection that was chosen as idle may have begun a request since. It then stays open.
+            if state.is_displaced.load(Ordering::Relaxed) || state.idle_since_us.load(Ordering::Relaxed) != BUSY {
                 return;
             }
         }
@@ -234,15 +283,15 @@ mod tests {
         second.mark_busy();
         while limit.now_us() <= third.0.state.idle_since_us.load(Ordering::Relaxed) {}
         second.mark_idle(Instant::now());
-        assert!(limit.state.lock().make_room(later(&limit)));
+        assert!(limit.state.lock().replace_idle(later(&limit)));
         tokio::time::timeout(Duration::from_secs(20), third.close_requested())
             .await
             .expect("the third connection has been idle since it opened");
         assert_eq!(limit.state.lock().connections.len(), 2);
         drop(third);
         assert_eq!(limit.state.lock().connections.len(), 2, "its seat was already given away");
-        assert!(limit.state.lock().make_room(later(&limit)), "the second connection is idle");
-        assert!(!limit.state.lock().make_room(later(&limit) + 1_000_000), "only a busy connection is left");
+        assert!(limit.state.lock().replace_idle(later(&limit)), "the second connection is idle");
+        assert!(!limit.state.lock().replace_idle(later(&limit) + 1_000_000), "only a busy connection is left");
         drop((first, second));
     }
 
@@ -251,8 +300,8 @@ mod tests {
         let limit = ConnectionLimit::new(3 * CANDIDATES_MAX as u64);
         let open: Vec<_> = std::iter::from_fn(|| limit.take(LOCAL)).collect();
         let (mut state, now_us) = (limit.state.lock(), later(&limit));
-        assert_eq!((0..open.len()).take_while(|_| state.make_room(now_us)).count(), CANDIDATES_MAX);
-        let source = state.make_room_for(IpAddr::from([10, 0, 0, 1]).into(), now_us);
+        assert_eq!((0..open.len()).take_while(|_| state.replace_idle(now_us)).count(), CANDIDATES_MAX);
+        let source = state.make_room_from_larger_client(IpAddr::from([10, 0, 0, 1]).into(), now_us);
         drop(state);
         assert_eq!(source, Some(PermitSource::ReplacedIdle));
     }

@@ -1,31 +1,39 @@
-//! Which client gives up a busy connection when all places are taken (`docs/decisions/0050-overload.md`).
+//! Chooses a busy connection to close when the node is at its connection limit (`docs/decisions/0050-overload.md`).
 //!
-//! It is the one that has most. So no address keeps the others out, and one address can have every place while no other wants
-//! one, as a proxy does.
+//! [`connection_limit`](super::connection_limit) asks here when a new connection arrives and no open one is idle. The
+//! client with the most connections gives one up. So no address can keep the others out, yet a single address, such as
+//! a proxy, can use the whole limit while no other client needs a connection.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv6Addr};
 
-/// A client gives up a connection only if it has more than this many times as many as the new one's client. Otherwise two
-/// busy clients would keep closing each other's connections.
+/// A client gives up a connection only if it has more than this many times as many connections as the client that
+/// wants another. Otherwise two busy clients would keep closing each other's connections.
 const EXCESS: usize = 2;
-/// A client keeps one in this many places in any case. Otherwise someone with many addresses could end the requests of others.
+/// A client may always keep `1 / SAFE_PART` of all connections. Otherwise someone with many addresses could end the
+/// requests of other clients.
 const SAFE_PART: usize = 8;
 
 /// Where connections come from: an IPv4 address, or the IPv6 network of 64 bits that one machine usually has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ClientAddress(IpAddr);
 
+/// The bits of an IPv6 address that follow its network prefix.
+const IPV6_HOST_BITS: u32 = 64;
+
 impl From<IpAddr> for ClientAddress {
     fn from(address: IpAddr) -> Self {
         match address.to_canonical() {
-            IpAddr::V6(address) => Self(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into()),
+            IpAddr::V6(address) => {
+                let network = address.to_bits() >> IPV6_HOST_BITS << IPV6_HOST_BITS;
+                Self(Ipv6Addr::from_bits(network).into())
+            }
             address @ IpAddr::V4(_) => Self(address),
         }
     }
 }
 
-/// The numbers of the open connections of each client.
+/// The open connections of each client. A connection is identified by a number, and newer ones have higher numbers.
 #[derive(Default)]
 pub(crate) struct ConnectionShares {
     numbers: HashMap<ClientAddress, BTreeSet<u64>>,
@@ -42,17 +50,28 @@ impl ConnectionShares {
         self.change(client, |numbers| numbers.remove(&number));
     }
 
-    /// The connection that must close for a new one of this client: the newest of the client that has most.
-    pub(crate) fn displaced_by(&self, client: ClientAddress, places: usize) -> Option<u64> {
-        let (most, largest) = self.ranking.last()?;
-        let wanted = self.numbers.get(&client).map_or(0, BTreeSet::len) + 1;
-        self.numbers.get(largest)?.last().copied().filter(|_| *most > (EXCESS * wanted).max(places / SAFE_PART))
+    /// The connection that must close, if any, so that `client` can open another while `total` connections are open.
+    /// It is the newest connection of the client that has the most.
+    pub(crate) fn displaced_by(&self, client: ClientAddress, total: usize) -> Option<u64> {
+        let (largest_count, largest_client) = self.ranking.last()?;
+        let wanted_count = self.numbers.get(&client).map_or(0, BTreeSet::len) + 1;
+
+        let has_far_more = *largest_count > EXCESS * wanted_count;
+        let exceeds_safe_part = *largest_count > total / SAFE_PART;
+        if !has_far_more || !exceeds_safe_part {
+            return None;
+        }
+
+        self.numbers.get(largest_client)?.last().copied()
     }
 
+    /// Changes a client's set of connections, and keeps the ranking up to date.
     fn change(&mut self, client: ClientAddress, change: impl FnOnce(&mut BTreeSet<u64>) -> bool) {
         let mut numbers = self.numbers.remove(&client).unwrap_or_default();
         self.ranking.remove(&(numbers.len(), client));
+
         change(&mut numbers);
+
         if !numbers.is_empty() {
             self.ranking.insert((numbers.len(), client));
             self.numbers.insert(client, numbers);

@@ -1,4 +1,8 @@
-//! The fixed limits on what is in flight. They protect the memory.
+//! Fixed limits on the requests and bytes in flight, which protect the node's memory.
+//!
+//! Admission control takes a part of a limit for a request ([`Limits::take`]), and the part is returned when its
+//! [`Held`] is dropped. Every amount is counted twice: for the node, and for the client's access token if it has one.
+//! In the code, a client's `sender` is the state that the node keeps for its access token.
 //!
 //! One access token cannot use up a limit: it may hold three times as much as is still free. Alone, it thus gets three
 //! quarters, and two such tokens leave a seventh. (Choudhury and Hahne, *Dynamic queue length thresholds*, 1998.)
@@ -14,12 +18,13 @@ use crate::admission::{LARGE_BYTES, Reason};
 use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
 
-/// What the requests of all workers hold, and how much they may.
+/// What the requests of all workers hold, and how much they may hold.
 #[derive(Debug)]
 pub(crate) struct Limits {
     pub(crate) in_flight: InFlight,
     requests_max: u64,
-    /// For uploads, for reads and for responses, each. So clients that read slowly do not stop the writes of others.
+    /// Applies separately to uploads, to reads and to responses, so that clients that read slowly do not stop the
+    /// writes of others.
     bytes_max: u64,
 }
 
@@ -32,7 +37,7 @@ const READS_MIN: u64 = 128;
 /// An access token may hold this many times what is still free.
 const SHARE_FACTOR: u64 = 3;
 
-/// What has a limit.
+/// A quantity that has a limit.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Limited {
     Requests,
@@ -40,11 +45,20 @@ pub(super) enum Limited {
     UploadBytes,
     ReadBytes,
     ResponseBytes,
-    /// Transactions that wait for a hot key may have half of the uploads and requests. The rest stays for other keys.
+    /// Transactions that wait for a hot key may use half of the limits on uploads and requests. The rest stays free
+    /// for other keys.
     QueuedBytes,
 }
 
-/// A part of a limit, until this is dropped.
+/// One limit, and how to describe it in a 429.
+struct Limit {
+    max: u64,
+    /// The name of what the limit counts, in singular and plural.
+    unit: [&'static str; 2],
+    reason: Reason,
+}
+
+/// A part of a limit, which is held until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Held {
     node: Arc<Limits>,
@@ -58,9 +72,11 @@ impl Limits {
         Arc::new(Self { in_flight: InFlight::default(), requests_max, bytes_max })
     }
 
+    /// Takes `amount` of a limit, or returns a 429.
     pub(super) fn take(self: &Arc<Self>, what: Limited, amount: usize, client: &Client) -> Result<Held, Problem> {
         let mut held = Held { node: self.clone(), client: client.clone(), what, amount: 0 };
-        held.grow_to(amount).map(|()| held)
+        held.grow_to(amount)?;
+        Ok(held)
     }
 
     /// The size at which an upload takes equal parts of the limits on bytes and on requests.
@@ -68,24 +84,31 @@ impl Limits {
         (self.bytes_max / self.requests_max) as usize
     }
 
-    /// What a GET counts as. The size of its value is not known yet, so it counts like the client's recent ones.
+    /// The bytes to count for a GET. The size of its value is not known yet, so the client's recent GETs stand in.
     pub(super) fn expected_read(&self, client: &Client, now: Now) -> usize {
-        (READ_COPIES * self.read_size(client).get(now)).min(self.bytes_max / READS_MIN) as usize
+        let recent_bytes = self.read_size(client).get(now);
+        let bytes_max_per_read = self.bytes_max / READS_MIN;
+        (READ_COPIES * recent_bytes).min(bytes_max_per_read) as usize
     }
 
-    /// Notes the bytes that a GET has found.
+    /// Notes the bytes that a GET has found, for [`Self::expected_read`].
     pub(crate) fn note_read(&self, bytes: usize, client: &Client, now: Now) {
-        self.read_size(client).note(if bytes < LARGE_BYTES { 0 } else { bytes as u64 }, now);
+        let counted_bytes = if bytes < LARGE_BYTES { 0 } else { bytes as u64 };
+        self.read_size(client).note(counted_bytes, now);
     }
 
+    /// The size of recent GETs by the client's access token. Clients without a token share one record.
     fn read_size<'a>(&'a self, client: &'a Client) -> &'a RecentSize {
-        &client.sender().map_or(&self.in_flight, |sender| &sender.in_flight).read_size
+        match client.sender() {
+            Some(sender) => &sender.in_flight.read_size,
+            None => &self.in_flight.read_size,
+        }
     }
 
     /// The size of the largest upload that leaves room for other access tokens.
     pub(crate) fn upload_bytes_max(&self, client: &Client) -> usize {
-        let free = client.sender().map_or(0, |_| self.bytes_max / (SHARE_FACTOR + 1));
-        (self.bytes_max - free) as usize
+        let left_for_others = if client.sender().is_some() { self.bytes_max / (SHARE_FACTOR + 1) } else { 0 };
+        (self.bytes_max - left_for_others) as usize
     }
 }
 
@@ -101,49 +124,74 @@ impl Limited {
         }
     }
 
-    /// The limit, the name of what it counts in singular and plural, and the reason of its refusals.
-    fn limit(self, node: &Limits) -> (u64, [&'static str; 2], Reason) {
+    fn limit(self, node: &Limits) -> Limit {
         match self {
-            Self::Requests => (node.requests_max, ["request", "requests"], Reason::Requests),
-            Self::Listings => (LISTINGS_MAX, ["listing", "listings"], Reason::Listings),
-            Self::UploadBytes => (node.bytes_max, ["byte of uploads", "bytes of uploads"], Reason::UploadBytes),
-            Self::ReadBytes => {
-                (node.bytes_max, ["expected byte of reads", "expected bytes of reads"], Reason::ReadBytes)
-            }
-            Self::ResponseBytes => (node.bytes_max, ["byte of responses", "bytes of responses"], Reason::ResponseBytes),
-            Self::QueuedBytes => {
-                let what = ["byte of queued transactions", "bytes of queued transactions"];
-                (node.bytes_max / 2, what, Reason::QueuedTransactions)
-            }
+            Self::Requests => Limit { max: node.requests_max, unit: ["request", "requests"], reason: Reason::Requests },
+            Self::Listings => Limit { max: LISTINGS_MAX, unit: ["listing", "listings"], reason: Reason::Listings },
+            Self::UploadBytes => Limit {
+                max: node.bytes_max,
+                unit: ["byte of uploads", "bytes of uploads"],
+                reason: Reason::UploadBytes,
+            },
+            Self::ReadBytes => Limit {
+                max: node.bytes_max,
+                unit: ["expected byte of reads", "expected bytes of reads"],
+                reason: Reason::ReadBytes,
+            },
+            Self::ResponseBytes => Limit {
+                max: node.bytes_max,
+                unit: ["byte of responses", "bytes of responses"],
+                reason: Reason::ResponseBytes,
+            },
+            Self::QueuedBytes => Limit {
+                max: node.bytes_max / 2,
+                unit: ["byte of queued transactions", "bytes of queued transactions"],
+                reason: Reason::QueuedTransactions,
+            },
         }
     }
 }
 
 impl Held {
-    /// Holds `amount` in total. Returns a 429 if the node, or the share of the access token, has no room for it. What is
-    /// alone is admitted whatever its size.
+    /// Raises what is held to `amount` in total. Returns a 429 if the node, or the access token's share, has no room.
+    /// A request that is the only one to use a limit is admitted whatever its size.
     pub(super) fn grow_to(&mut self, amount: usize) -> Result<(), Problem> {
-        let (amount, before) = (amount as u64, self.amount);
+        let amount = amount as u64;
+        let before = self.amount;
         if amount <= before {
             return Ok(());
         }
+
+        // The amount is counted before it is checked. Even after a refusal, only `drop` subtracts it.
         self.amount = amount;
-        let others = |of: &InFlight| self.what.counter(of).fetch_add(amount - before, Ordering::Relaxed) - before;
-        let of_node = others(&self.node.in_flight);
-        let of_token = self.client.sender().map_or(0, |sender| others(&sender.in_flight));
-        let (max, [one, many], reason) = self.what.limit(&self.node);
-        let free = max.checked_sub(of_node + amount);
-        let (reason, detail) = if of_node > 0 && free.is_none() {
-            let (held, are) = (counted(of_node, one, many), agreeing(of_node, "is", "are"));
-            (reason, format!("{held} {are} in flight, and the limit is {max}"))
-        } else if of_token > 0 && of_token + amount > free.unwrap_or(0).saturating_mul(SHARE_FACTOR) {
-            let held = counted(of_token, one, many);
-            (Reason::TokenShare, format!("the access token has {held} in flight, which is its share of {max}"))
-        } else {
-            return Ok(());
+        let added = amount - before;
+        let others_on_node = self.what.counter(&self.node.in_flight).fetch_add(added, Ordering::Relaxed) - before;
+        let others_of_token = match self.client.sender() {
+            Some(sender) => self.what.counter(&sender.in_flight).fetch_add(added, Ordering::Relaxed) - before,
+            None => 0,
         };
-        Err(Problem::new(Kind::Refused(reason), detail + "; the request was not started"))
+
+        let Limit { max, unit: [one, many], reason } = self.what.limit(&self.node);
+        let total = others_on_node + amount;
+        if others_on_node > 0 && total > max {
+            let held = counted(others_on_node, one, many);
+            let are = agreeing(others_on_node, "is", "are");
+            return Err(refusal(reason, format!("{held} {are} in flight, and the limit is {max}")));
+        }
+
+        let free = max.saturating_sub(total);
+        if others_of_token > 0 && others_of_token + amount > free.saturating_mul(SHARE_FACTOR) {
+            let held = counted(others_of_token, one, many);
+            let detail = format!("the access token has {held} in flight, which is its share of {max}");
+            return Err(refusal(Reason::TokenShare, detail));
+        }
+
+        Ok(())
     }
+}
+
+fn refusal(reason: Reason, detail: String) -> Problem {
+    Problem::new(Kind::Refused(reason), detail + "; the request was not started")
 }
 
 impl Drop for Held {

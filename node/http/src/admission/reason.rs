@@ -1,7 +1,11 @@
-//! Why a node answers with 429. `rondo_http_refusals_total` counts each reason, and `docs/reference/api.md` has their table.
+//! The reasons for which a node responds with 429.
+//!
+//! Each reason names the limit that was reached, and is a label of the metric `rondo_http_refusals_total`.
+//! `docs/reference/api.md` explains every label to users.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// Defines [`Reason`] and [`LABELS`] from one list, so that a reason is also the index of its label.
 macro_rules! reasons {
     ($($(#[$what:meta])* $reason:ident = $label:literal,)+) => {
         /// The limit that has refused a request.
@@ -23,7 +27,7 @@ reasons! {
     ReadBytes = "read_bytes",
     ResponseBytes = "response_bytes",
     QueuedTransactions = "queued_transactions",
-    /// The access token has its share of one of the six limits above.
+    /// The access token has its share of one of the limits from `Requests` to `QueuedTransactions`.
     TokenShare = "token_share",
     MemoryBudget = "memory_budget",
     TokenRate = "token_rate",
@@ -36,7 +40,8 @@ reasons! {
     Changes = "changes",
 }
 
-/// A process is one node. Handlers make problems in many places, and none of them can forget to count.
+/// The number of refusals for each reason. The counters are global because handlers build 429s in many places, and
+/// none of them must be able to forget to count. A process runs only one node.
 static COUNTS: [AtomicU64; LABELS.len()] = [const { AtomicU64::new(0) }; LABELS.len()];
 
 impl Reason {
@@ -46,7 +51,8 @@ impl Reason {
 
     /// The label of each reason, with its refusals since the start.
     pub(crate) fn counts() -> impl Iterator<Item = (&'static str, u64)> {
-        LABELS.iter().copied().zip(COUNTS.iter().map(|count| count.load(Ordering::Relaxed)))
+        let counts = COUNTS.iter().map(|count| count.load(Ordering::Relaxed));
+        LABELS.iter().copied().zip(counts)
     }
 }
 

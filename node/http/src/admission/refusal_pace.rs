@@ -1,7 +1,11 @@
-//! Keeps refusals from taking the processor (`docs/decisions/0050-overload.md`).
+//! Delays 429 responses, so that sending them does not use up the processor (`docs/decisions/0050-overload.md`).
 //!
-//! A 429 costs a good part of a small request. Clients that ask again at once would leave no time for the requests that were
-//! admitted. So a busy worker sends them only so many refusals a second. A client that waits for one sends nothing new.
+//! A 429 costs a good part of what a small request costs. Clients that retry at once, ignoring `Retry-After`, would
+//! leave no time for the requests that were admitted. So a busy worker thread sends such clients only a limited number
+//! of refusals a second: each refusal is given a turn, and waits for it. This slows the clients down, because a client
+//! sends nothing new while it waits for its response.
+//!
+//! A connection calls [`RefusalPace::wait`] before it sends a response.
 
 use std::time::Duration;
 
@@ -17,21 +21,23 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 const INTERVAL: Duration = Duration::from_millis(1);
 /// No refusal waits longer, so that clients do not time out.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// A worker is busy if it works for half of this time. The refusals of this time may also be sent at once.
+/// A worker is busy if it works for half of this time. A refusal may also be sent this long before its turn, which
+/// allows a short burst.
 const WINDOW: Duration = Duration::from_millis(100);
-/// A worker counts as busy for this long, because fewer refusals make it less so.
+/// A worker that was busy still counts as busy for this long, because delaying its refusals lowers its load.
 const BUSY_FOR: Duration = Duration::from_secs(2);
 
-/// The refusals of one worker.
+/// Spaces out the refusals of one worker.
 #[derive(Debug)]
-pub(crate) struct RefusalPace(Mutex<State>);
+pub(crate) struct RefusalPace(Mutex<PaceState>);
 
 /// When a connection got its latest refusal.
 #[derive(Debug, Default)]
 pub(crate) struct LastRefusal(Mutex<Option<Instant>>);
 
 #[derive(Debug)]
-struct State {
+struct PaceState {
+    /// The start of the period over which the worker's load is being measured.
     window_began: Instant,
     /// For how long the worker had worked when the window began.
     worked: Duration,
@@ -42,25 +48,26 @@ struct State {
 
 impl RefusalPace {
     pub(crate) fn new() -> Self {
-        Self(Mutex::new(State::new(Instant::now())))
+        Self(Mutex::new(PaceState::new(Instant::now())))
     }
 
     /// Waits until a response with this status may be sent on a connection. Must run on the worker.
     pub(crate) async fn wait(&self, status: StatusCode, last: &LastRefusal) {
-        // A refusal that waits takes memory.
+        // A delayed refusal takes memory, so none is delayed while memory is scarce.
         if status != StatusCode::TOO_MANY_REQUESTS || memory::is_scarce() {
             return;
         }
+
         let worked = Handle::current().metrics().worker_total_busy_duration(0);
         let wait = self.0.lock().refuse(last, Instant::now(), worked);
         if !wait.is_zero() {
-            // Boxed, because every connection would keep room for the timer.
+            // Boxed, because the future of every connection would otherwise have to keep room for the timer.
             Box::pin(sleep(wait)).await;
         }
     }
 }
 
-impl State {
+impl PaceState {
     fn new(now: Instant) -> Self {
         Self { window_began: now, worked: Duration::ZERO, busy_until: now, last_turn: now }
     }
@@ -68,26 +75,40 @@ impl State {
     /// Returns how long a refusal waits. `worked` is the time for which the worker was not idle since its start.
     fn refuse(&mut self, last: &LastRefusal, now: Instant, worked: Duration) -> Duration {
         let mut last = last.0.lock();
-        let is_early = last.is_some_and(|last| now < last + RETRY_AFTER);
-        let wait = if self.is_busy(now, worked) && is_early { self.take_turn(now) } else { Duration::ZERO };
+        let ignores_retry_after = last.is_some_and(|last| now < last + RETRY_AFTER);
+
+        // `is_busy` also measures the load, so it runs for every refusal.
+        let is_busy = self.is_busy(now, worked);
+        let wait = if is_busy && ignores_retry_after { self.take_turn(now) } else { Duration::ZERO };
+
         *last = Some(now + wait);
         wait
     }
 
+    /// Whether the worker counts as busy. Measures its load again if the current window is over.
     fn is_busy(&mut self, now: Instant, worked: Duration) -> bool {
         let window = now - self.window_began;
         if window >= WINDOW {
-            if worked.saturating_sub(self.worked) > window / 2 {
+            let worked_in_window = worked.saturating_sub(self.worked);
+            if worked_in_window > window / 2 {
                 self.busy_until = now + BUSY_FOR;
             }
-            (self.window_began, self.worked) = (now, worked);
+
+            self.window_began = now;
+            self.worked = worked;
         }
+
         now < self.busy_until
     }
 
+    /// Gives a refusal the next turn, and returns how long it has to wait.
     fn take_turn(&mut self, now: Instant) -> Duration {
-        self.last_turn = (self.last_turn + INTERVAL).clamp(now, now + WINDOW + WAIT_MAX);
-        (self.last_turn - now).saturating_sub(WINDOW)
+        let next_turn = self.last_turn + INTERVAL;
+        let latest_turn = now + WINDOW + WAIT_MAX;
+        self.last_turn = next_turn.clamp(now, latest_turn);
+
+        let until_turn = self.last_turn - now;
+        until_turn.saturating_sub(WINDOW)
     }
 }
 
@@ -98,7 +119,7 @@ mod tests {
     /// Refuses 5,000 requests at once, on the connections that `last` gives. Returns their waits.
     fn waits<'a>(worked: Duration, mut last: impl FnMut() -> &'a LastRefusal) -> Vec<Duration> {
         let began = Instant::now();
-        let mut state = State::new(began);
+        let mut state = PaceState::new(began);
         (0..5_000).map(|_| state.refuse(last(), began + WINDOW, worked)).collect()
     }
 
@@ -125,7 +146,7 @@ mod tests {
     #[test]
     fn a_client_that_heeds_retry_after_does_not_wait_behind_one_that_does_not() {
         let began = Instant::now();
-        let (mut state, patient, hasty) = (State::new(began), LastRefusal::default(), LastRefusal::default());
+        let (mut state, patient, hasty) = (PaceState::new(began), LastRefusal::default(), LastRefusal::default());
         for time in (1..5).map(|turn| turn * RETRY_AFTER) {
             assert_eq!((0..5_000).map(|_| state.refuse(&hasty, began + time, time)).max(), Some(WAIT_MAX));
             assert_eq!(state.refuse(&patient, began + time, time), Duration::ZERO);

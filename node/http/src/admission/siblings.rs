@@ -1,7 +1,9 @@
 //! How requests on keys with large siblings use the [memory budget](super::budget).
 //!
-//! The siblings of a key can be many times as large as one value, so the limits on uploads and responses are too low for them: one
-//! such key would use them up, and requests on all other keys would be refused. Instead, its requests wait for the budget in turn.
+//! The siblings of a key can together be many times as large as one value, so the limits on uploads and responses are
+//! too low for them: one such key would use those limits up, and requests on all other keys would be refused. Instead,
+//! the node remembers the keys on which it has lately met large siblings. Before a handler reads or writes such a key,
+//! it waits here for a reservation of the expected size.
 
 use rondo_coordinator::Outcome;
 use rondo_server::Reservation;
@@ -13,8 +15,8 @@ use crate::problem::Problem;
 use crate::routes::kv::objects::ObjectRequest;
 use crate::state::HttpState;
 
-/// Siblings exist about this many times during a request. A read has the row, the reply of a replica and the response. A write has
-/// the old row, the new one and the messages to the replicas.
+/// A request holds about this many copies of the siblings. A read has the row, the reply of a replica and the response.
+/// A write has the old row, the new one and the messages to the replicas.
 const COPIES: usize = 3;
 
 /// The size of the siblings that a request expects to load. The default stands for a key that has no large ones.
@@ -22,14 +24,16 @@ const COPIES: usize = 3;
 pub(crate) struct ExpectedSiblings(usize);
 
 impl ExpectedSiblings {
-    /// For siblings that had this size a moment ago. It leaves room for a few more, so that a key that grows can be read.
+    /// The expectation for siblings that had this size a moment ago. It is an eighth larger, so that a key that is
+    /// still growing can be read.
     pub(crate) fn of_size(bytes: usize) -> Self {
         Self(bytes + bytes / 8)
     }
 
-    /// For this many versions with this size together. `None` unless they are large siblings.
+    /// The expectation for `count` versions with a total size of `bytes`. `None` unless they are large siblings.
     pub(crate) fn of_versions(count: usize, bytes: usize) -> Option<Self> {
-        (count > 1 && bytes > COUNTED_SIBLINGS_BYTES).then(|| Self::of_size(bytes))
+        let are_large_siblings = count > 1 && bytes > COUNTED_SIBLINGS_BYTES;
+        if are_large_siblings { Some(Self::of_size(bytes)) } else { None }
     }
 
     /// The largest siblings that the read may hold.
@@ -49,24 +53,26 @@ impl HttpState {
         self.service().sibling_sizes().get(key).map(ExpectedSiblings::of_size)
     }
 
-    /// Waits for the memory of siblings, or returns a 429. The wait leaves half of the remaining time for the request itself.
+    /// Waits for the memory of siblings, or returns a 429. The wait leaves half of the remaining time for the
+    /// request itself.
     pub(crate) async fn reserve_siblings(
         &self,
-        asked: &ObjectRequest,
+        request: &ObjectRequest,
         siblings: ExpectedSiblings,
     ) -> Result<Reservation, Problem> {
-        let memory = self.reservation(&asked.client);
-        let patience = asked.deadline.saturating_sub(self.service().now()) / 2;
+        let memory = self.reservation(&request.client);
+        let patience = request.deadline.saturating_sub(self.service().now()) / 2;
         reserve(&memory, siblings.memory_bytes(), patience).await?;
         Ok(memory)
     }
 
-    /// Waits for the memory of a write to a key with large siblings. However small its value is, it rewrites all that it leaves.
-    pub(crate) async fn reserve_rewrite(&self, asked: &ObjectRequest) -> Result<Option<Reservation>, Problem> {
-        let Some(siblings) = self.expected_siblings(&asked.key) else { return Ok(None) };
+    /// Waits for the memory of a write to a key with large siblings. However small the new value is, the write stores
+    /// again every sibling that it does not replace.
+    pub(crate) async fn reserve_rewrite(&self, request: &ObjectRequest) -> Result<Option<Reservation>, Problem> {
+        let Some(siblings) = self.expected_siblings(&request.key) else { return Ok(None) };
 
         // Boxed, so that the future of every other write stays small.
-        let reserved = Box::pin(self.reserve_siblings(asked, siblings)).await;
+        let reserved = Box::pin(self.reserve_siblings(request, siblings)).await;
         reserved.map(Some).map_err(|refused| refused.outcome(Outcome::NotApplied))
     }
 }

@@ -1,7 +1,9 @@
-//! Room for the lines that batches have in progress beyond their usual number (`routes/bulk/batch/width.rs`).
+//! A small pool of memory that lets batches run more lines at the same time than they usually may.
 //!
-//! These lines count here, and neither among the requests nor in the backlog. So they take the place of no other client. A line
-//! that finds no room is not refused: it waits for an earlier line of its batch.
+//! Each line of a batch is one operation. A batch that wants more than its usual number of lines in progress
+//! (`routes/bulk/batch/width.rs`) takes *spare room* for each extra line. Extra lines count only here, neither among
+//! the requests in flight nor in the backlog, so they take no other client's place. A line that finds no room is not
+//! refused: it waits for an earlier line of its batch.
 
 use std::sync::Arc;
 
@@ -18,21 +20,24 @@ const BYTES_MAX: u64 = 4 << 20;
 /// The room is this many times smaller than each limit of the node that its lines strain.
 const LIMIT_FACTOR: u64 = 16;
 
-/// What all batches of a node share.
+/// The pool that all batches of a node share.
 #[derive(Debug)]
 pub(crate) struct SpareRoom {
+    /// One permit for each free byte.
     free: Arc<Semaphore>,
+    /// The size of the whole pool.
     bytes: u32,
 }
 
-/// The part of one line, until this is dropped.
+/// The room of one line, which returns to the pool when this is dropped.
 pub(crate) type Room = OwnedSemaphorePermit;
 
 impl SpareRoom {
     pub(crate) fn new(Settings { limits, engine, .. }: &Settings) -> Self {
-        let strained =
-            [limits.requests_in_flight.saturating_mul(LINE_BYTES), limits.body_bytes_in_flight, engine.queue_bytes];
-        let bytes = strained.into_iter().map(|limit| limit / LIMIT_FACTOR).fold(BYTES_MAX, u64::min) as u32;
+        let request_bytes = limits.requests_in_flight.saturating_mul(LINE_BYTES);
+        let tightest_limit = request_bytes.min(limits.body_bytes_in_flight).min(engine.queue_bytes);
+        let bytes = (tightest_limit / LIMIT_FACTOR).min(BYTES_MAX) as u32;
+
         Self { free: Arc::new(Semaphore::new(bytes as usize)), bytes }
     }
 
@@ -41,17 +46,24 @@ impl SpareRoom {
         self.free.clone().try_acquire_many_owned(bytes).ok()
     }
 
-    /// Waits until no line has room. No further one gets any meanwhile.
+    /// Waits until every line has returned its room. No other line gets room meanwhile.
     pub(crate) async fn emptied(&self) {
         drop(self.free.acquire_many(self.bytes).await);
     }
 }
 
 impl HttpState {
-    /// Room for a line of this size. There is none while many writes are in flight, which share their syncs already.
+    /// Takes room for an extra line of this size, if there is any.
     pub(crate) fn spare_room(&self, text_bytes: usize) -> Option<Room> {
-        let is_at_ease = self.shared.writes.is_short() && !memory::is_scarce();
-        if is_at_ease { self.shared.spare_room.take(text_bytes) } else { None }
+        // When many writes are in flight, they already share their disk syncs.
+        if !self.shared.writes.is_short() {
+            return None;
+        }
+        if memory::is_scarce() {
+            return None;
+        }
+
+        self.shared.spare_room.take(text_bytes)
     }
 }
 
