@@ -1,4 +1,15 @@
-//! One client connection, from the first byte to the last response.
+//! Serves one client connection, from the first byte to the last response.
+//!
+//! The accept loop ([`accept`]) hands each connection to a worker thread, which runs [`serve_connection`]. That does
+//! the TLS handshake, if any, and lets hyper parse the requests and pass them to the router. HTTP/1 is served in this
+//! file, with the socket wrapped in a [`Guard`] that enforces timeouts. HTTP/2 is served by [`http2`].
+//!
+//! The node closes a connection gracefully, by marking a response as the last one, in three cases:
+//! - The `drain` signal is set, which tells all connections to finish.
+//! - The node cannot serve clients, so the client should reconnect to another node ([`dismissal`]).
+//! - The connection has reached its maximum age ([`AgeLimit`]).
+//!
+//! It closes a connection at once if the node is at its connection limit, and a new connection replaces this one.
 
 pub(crate) mod accept;
 pub(crate) mod dismissal;
@@ -49,9 +60,12 @@ pub(crate) const BUFFER_BYTES_MAX: usize = 128 << 10;
 /// How long an idle connection stays open after a drain has begun. A request may be on the way.
 const GRACE: Duration = Duration::from_secs(2);
 
+/// The maximum age of a connection is shortened by less than this many per cent.
+const AGE_JITTER_PERCENT: u16 = 25;
+
 /// Serves one connection until it ends. Once `drain` is true, the next response is the last one, and a connection
-/// without a request closes after two seconds. The same happens while the node is not ready. A connection closes at once
-/// when it has to give its place to a new one.
+/// without a request closes after two seconds. The same happens while the node is not ready. A connection closes at
+/// once when it has to give its place to a new one.
 ///
 /// The future may move between workers. Each request goes to the server of the worker on which it begins.
 pub async fn serve_connection(
@@ -64,12 +78,13 @@ pub async fn serve_connection(
     let client = stream.peer_addr().ok();
     let stream = MovingStream::new(stream);
     match tls {
-        None => serve(stream, client, permit, http, drain).await,
-        // Boxed, because the state of a plain connection takes less memory.
+        None => serve_http1(stream, client, permit, http, drain).await,
+        // Boxed, so that plain connections do not pay for the larger state of a TLS connection.
         Some(identity) => Box::pin(serve_tls(stream, client, identity, permit, http, drain)).await,
     }
 }
 
+/// Does the TLS handshake, and then serves the HTTP version that it has negotiated.
 async fn serve_tls(
     stream: MovingStream,
     client: Option<SocketAddr>,
@@ -83,11 +98,12 @@ async fn serve_tls(
         accepted = client_timeout(limit, accept_tls(stream, &identity, http.here())) => accepted,
         () = permit.close_requested() => return,
     };
+
     match accepted {
         Some(Ok(stream)) if stream.get_ref().1.alpn_protocol() == Some(HTTP2) => {
             http2::serve(stream, client, permit, http, drain).await;
         }
-        Some(Ok(stream)) => serve(stream, client, permit, http, drain).await,
+        Some(Ok(stream)) => serve_http1(stream, client, permit, http, drain).await,
         Some(Err(error)) => tracing::debug!(%error, "TLS handshake failed"),
         None => tracing::debug!("TLS handshake took too long"),
     }
@@ -99,6 +115,7 @@ async fn accept_tls(
     identity: &TlsIdentity,
     http: &Http,
 ) -> io::Result<TlsStream<MovingStream>> {
+    // The first byte tells a TLS handshake from plain HTTP. Peeking leaves it in the socket.
     let mut first = [0];
     let socket = stream.here()?;
     if socket.peek(&mut first).await? == 1 && !is_handshake(first[0]) {
@@ -112,7 +129,8 @@ async fn accept_tls(
     handshake.into_stream(config).await
 }
 
-async fn serve(
+/// Serves the requests of an HTTP/1 connection.
+async fn serve_http1(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     client: Option<SocketAddr>,
     permit: ConnectionPermit,
@@ -122,61 +140,66 @@ async fn serve(
     let state = http.here().state();
     let _connected = state.counters().connected();
     let busy = ActivityFlag::default();
-    let refusing = http.here().clone();
-    let guard = Guard::new(stream, state.limits().clone(), busy.clone(), permit.clone(), move |why| {
-        let state = refusing.state();
-        state.counters().head_refused();
-        why.problem(state.limits()).raw(&state.ids().request_id())
-    });
-    let (draining, last_refusal) = (AtomicBool::new(false), LastRefusal::default());
+    let guard = guard_stream(stream, http.here(), busy.clone(), permit.clone());
+
+    let is_finishing = AtomicBool::new(false);
+    let last_refusal = LastRefusal::default();
     let age = AgeLimit::new(state.limits(), client);
     let http = &*http;
     let service = service_fn(|request| {
-        let (working, draining, last_refusal) = (busy.begin(), &draining, &last_refusal);
+        let active_request = busy.begin();
         let answer = http.here().answer(request, client);
+        let is_finishing = &is_finishing;
+        let last_refusal = &last_refusal;
+
         async move {
             let mut response = answer.await;
-            // The rest of a large upload is only read for a short time. A later response could be lost in a reset.
+
+            // A 429 that closes the connection is never delayed. The rest of a large upload is only read for a short
+            // time, so a delayed response could be lost when the connection is reset.
             if response.status() == StatusCode::TOO_MANY_REQUESTS && !response.headers().contains_key(CONNECTION) {
                 http.here().state().refusals.wait(response.status(), last_refusal).await;
             }
+
             let is_dismissed = dismissal::ends_connection(http.here().state().service(), response.status());
-            if is_dismissed || draining.load(Ordering::Relaxed) || age.is_reached() {
+            if is_dismissed || is_finishing.load(Ordering::Relaxed) || age.is_reached() {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
-            drop(working);
+
+            drop(active_request);
             Ok::<_, Infallible>(response)
         }
     });
-    // The guard enforces these limits, because hyper's own error responses have no body.
-    let mut builder = http1::Builder::new();
-    builder.header_read_timeout(None).max_buf_size(BUFFER_BYTES_MAX);
-    // If the drain has already begun, keep-alive is off instead. hyper closes a connection without a response if it is
-    // shut down before the first read.
-    let late = *drain.borrow();
-    builder.keep_alive(!late);
-    let connection = builder.serve_connection(TokioIo::new(guard), service);
+
+    let began_during_drain = *drain.borrow();
+    let connection = http1_builder(began_during_drain).serve_connection(TokioIo::new(guard), service);
     tokio::pin!(connection);
-    // A client that has chosen a node that is not ready gets its one response, however long it takes to send the request.
+
+    // A client that has chosen a node that is not ready gets its one response, however long it takes to send the
+    // request.
     let was_ready = dismissal::is_ready(state.service());
     let not_ready = &state.shared.not_ready;
-    // The set polls its future only when that was woken, and not with each step of each request.
-    let mut may_finish = FuturesUnordered::from_iter([async {
+
+    // The set holds a single future. It polls that future only when it was woken, not with each step of each request.
+    let mut close_signal = FuturesUnordered::from_iter([async {
         tokio::select! {
             biased;
-            () = until_signalled(&mut drain), if !late => true,
-            () = not_ready.notified(), if was_ready && !late => true,
-            () = permit.close_requested() => false,
+            () = until_signalled(&mut drain), if !began_during_drain => Close::Gracefully,
+            () = not_ready.notified(), if was_ready && !began_during_drain => Close::Gracefully,
+            () = permit.close_requested() => Close::Immediately,
         }
     }]);
+
     let ended = tokio::select! {
         biased;
         ended = connection.as_mut() => ended,
-        may_finish = may_finish.next() => {
-            if may_finish != Some(true) {
+        close = close_signal.next() => {
+            if close != Some(Close::Gracefully) {
                 return;
             }
-            draining.store(true, Ordering::Relaxed);
+
+            // The next response is the last one. If no request comes in time, hyper is told to close the connection.
+            is_finishing.store(true, Ordering::Relaxed);
             match client_timeout(GRACE, connection.as_mut()).await {
                 Some(ended) => ended,
                 None => {
@@ -186,22 +209,68 @@ async fn serve(
             }
         }
     };
+
     if let Err(error) = ended {
         // An operator can do nothing about a client that disconnects, stalls or sends garbage.
         tracing::debug!(%error, "client connection ended");
     }
 }
 
-/// When a connection has served long enough. Requests in flight, such as watches, go on.
+/// How the node ends an HTTP/1 connection.
+#[derive(PartialEq, Eq)]
+enum Close {
+    /// The client may still get one response.
+    Gracefully,
+    /// A new connection has replaced this one.
+    Immediately,
+}
+
+/// Wraps a socket in a [`Guard`] that counts each bad request head, and responds to it with a problem.
+fn guard_stream<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: S,
+    http: &Arc<Http>,
+    busy: ActivityFlag,
+    permit: ConnectionPermit,
+) -> Guard<S> {
+    let http = http.clone();
+    let limits = http.state().limits().clone();
+
+    Guard::new(stream, limits, busy, permit, move |why| {
+        let state = http.state();
+        state.counters().head_refused();
+        why.problem(state.limits()).raw(&state.ids().request_id())
+    })
+}
+
+fn http1_builder(began_during_drain: bool) -> http1::Builder {
+    let mut builder = http1::Builder::new();
+
+    // The guard limits the time and size of a head instead of hyper, because hyper's error responses have no body.
+    builder.header_read_timeout(None).max_buf_size(BUFFER_BYTES_MAX);
+
+    // If hyper is shut down before its first read, it closes the connection without a response. So a connection that
+    // begins during a drain is not shut down, but has keep-alive turned off.
+    builder.keep_alive(!began_during_drain);
+    builder
+}
+
+/// When a connection reaches `limits.connection_age_ms` and should take no more requests; `None` if there is no limit.
+/// Requests in flight, such as watches, continue.
 #[derive(Clone, Copy)]
 pub(crate) struct AgeLimit(Option<Instant>);
 
 impl AgeLimit {
-    /// The client's port takes up to a quarter off, so that the connections of a pool do not end together.
+    /// Starts the clock. The age is shortened by up to a quarter, depending on the client's port, so that the
+    /// connections of a pool do not all end together.
     pub(crate) fn new(limits: &HttpLimits, client: Option<SocketAddr>) -> Self {
         let age = Duration::from_millis(limits.connection_age_ms);
-        let percent = 100 - client.map_or(0, |client| u32::from(client.port() % 25));
-        Self((!age.is_zero()).then(|| Instant::now() + age * percent / 100))
+        if age.is_zero() {
+            return Self(None);
+        }
+
+        let jitter_percent = client.map_or(0, |client| u32::from(client.port() % AGE_JITTER_PERCENT));
+        let shortened_age = age * (100 - jitter_percent) / 100;
+        Self(Some(Instant::now() + shortened_age))
     }
 
     pub(crate) fn is_reached(self) -> bool {

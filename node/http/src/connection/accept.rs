@@ -1,4 +1,7 @@
-//! The accept loop.
+//! The loop that accepts connections on the client port.
+//!
+//! It only enforces the limit on open connections. Each connection that it admits goes to the caller's `dispatch`
+//! function, which decides where the connection is served.
 
 use std::io;
 use std::time::Duration;
@@ -21,8 +24,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// becomes true or its sender is dropped.
 ///
 /// At most `limits.connections` are open at the same time. At that limit, a new connection replaces the one that has
-/// been idle longest, or one of a client that has far more. Otherwise it gets a 429 and is closed. If file descriptors run
-/// out, the loop pauses.
+/// been idle longest, or one of a client that has far more connections. Otherwise it gets a 429 and is closed. If file
+/// descriptors run out, the loop pauses.
 pub async fn accept(
     listener: TcpListener,
     http: &SharedHttpState,
@@ -31,29 +34,30 @@ pub async fn accept(
 ) {
     let limit = ConnectionLimit::new(http.limits.connections);
     let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+
     loop {
         let accepted = tokio::select! {
             biased;
             () = until_signalled(&mut closed) => return,
             accepted = listener.accept() => accepted,
         };
+
         match accepted {
             Ok((stream, client)) => {
                 backoff.reset();
-                match limit.take(client.ip()) {
-                    Some((permit, found)) => {
-                        match found {
-                            PermitSource::Free => {}
-                            PermitSource::ReplacedIdle => http.counters.sent_away(),
-                            PermitSource::DisplacedBusy => http.counters.displaced(),
-                        }
-                        deal(stream, permit, &mut dispatch);
-                    }
-                    None => refuse(&stream, http),
+                let Some((permit, source)) = limit.take(client.ip()) else {
+                    refuse(&stream, http);
+                    continue;
+                };
+
+                match source {
+                    PermitSource::Free => {}
+                    PermitSource::ReplacedIdle => http.counters.sent_away(),
+                    PermitSource::DisplacedBusy => http.counters.displaced(),
                 }
+                hand_over(stream, permit, &mut dispatch);
             }
-            // The error concerns only this connection.
-            Err(error) if is_of_one_connection(&error) => {}
+            Err(error) if affects_only_one_connection(&error) => {}
             Err(error) => {
                 let pause = backoff.next_pause();
                 tracing::warn!(%error, pause_ms = pause.as_millis(), "cannot accept client connections; retrying");
@@ -63,18 +67,25 @@ pub async fn accept(
     }
 }
 
-fn deal(stream: TcpStream, permit: ConnectionPermit, dispatch: &mut impl FnMut(std::net::TcpStream, ConnectionPermit)) {
-    // Without it, a small response can wait 40 ms for the client to acknowledge the previous one. Both calls fail only
-    // on a dead socket.
+/// Prepares a socket and passes it to `dispatch`.
+fn hand_over(
+    stream: TcpStream,
+    permit: ConnectionPermit,
+    dispatch: &mut impl FnMut(std::net::TcpStream, ConnectionPermit),
+) {
+    // Without `TCP_NODELAY`, a small response can wait 40 ms for the client to acknowledge the previous one. Both calls
+    // fail only on a dead socket.
     let ready = stream.set_nodelay(true).and_then(|()| stream.into_std());
     if let Ok(stream) = ready {
         dispatch(stream, permit);
     }
 }
 
-/// Best effort: the response fits into the empty send buffer of a new socket.
+/// Sends a 429 to a connection above the limit. This is best effort: the response fits into the
+/// empty send buffer of a new socket.
 fn refuse(stream: &TcpStream, http: &SharedHttpState) {
     http.counters.refused();
+
     let connections = http.limits.connections;
     let problem = Problem::new(
         Kind::Refused(Reason::Connections),
@@ -83,7 +94,7 @@ fn refuse(stream: &TcpStream, http: &SharedHttpState) {
     let _ = stream.try_write(&problem.raw("-"));
 }
 
-fn is_of_one_connection(error: &io::Error) -> bool {
+fn affects_only_one_connection(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted)
 }

@@ -1,4 +1,8 @@
-//! A node that cannot serve its clients closes their connections, because a load balancer sends only new connections elsewhere.
+//! Decides when a node that cannot serve its clients closes their connections, which is called *dismissing* them.
+//!
+//! A load balancer sends only new connections to other nodes, so a client with an open connection would otherwise keep
+//! using this one. Connections ask [`ends_connection`] about each response, and [`dismiss_idle_clients`] runs in the
+//! background for the connections that have no request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +13,7 @@ use rondo_server::{Readiness, Service};
 
 use crate::state::SharedHttpState;
 
-/// What a drained node waits for.
+/// What a drained node waits for, as `/readyz` reports it.
 const DRAINED: &str = "a restart or `rondo drain --undo`: this node is drained";
 /// How often the node checks whether it has to close idle connections.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -32,11 +36,13 @@ pub(crate) fn ends_connection(service: &Service, status: StatusCode) -> bool {
         return true;
     }
 
-    // A node needs seconds to learn that it is cut off, and outside of Kubernetes it never does. The retry should try another node.
+    // A node needs seconds to learn that it is cut off, and outside of Kubernetes it never does. If a request fails
+    // while no peer can be reached, the client should retry on another node.
     let has_failed = matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);
     has_failed && reaches_no_peer(service)
 }
 
+/// Whether the cluster has other members, and each of them is either not serving or failing.
 fn reaches_no_peer(service: &Service) -> bool {
     let Some(view) = service.view() else { return false };
     let members = view.topology().members();
@@ -48,8 +54,8 @@ fn reaches_no_peer(service: &Service) -> bool {
     peers.all(|peer| !is_serving(&view, peer) || service.is_failing(peer))
 }
 
-/// Closes idle HTTP/1 connections whenever the node is not ready. Each connection in a client's pool could otherwise cost a request.
-/// Never returns.
+/// Closes idle HTTP/1 connections whenever the node is not ready. Each connection in a client's pool could otherwise
+/// cost it a request. Never returns.
 pub async fn dismiss_idle_clients(service: Service, http: Arc<SharedHttpState>) {
     loop {
         if !is_ready(&service) {

@@ -1,8 +1,12 @@
-//! Wraps a client socket. Enforces the timeouts for heads, idle connections and stalled responses, and answers the
-//! refusals of [`HeadScanner`] with a problem.
+//! Wraps the socket of an HTTP/1 connection, so that every byte that hyper reads or writes passes through a [`Guard`].
 //!
-//! hyper has a single timer for heads. It would close an idle connection as early as one with a slow head, so the
-//! timers are here.
+//! The guard has three jobs:
+//! - It enforces the timeouts for a request's head (its request line and headers), for an idle connection, and for a
+//!   client that does not read its response. hyper has only a single timer for heads, which would close an idle
+//!   connection as early as one with a slow head.
+//! - It shows the incoming bytes to a [`HeadScanner`]. If that refuses a head, the guard stops passing bytes to hyper,
+//!   sends the error response itself, and ends the connection.
+//! - It tells the connection limit whether the connection is idle, and so may be replaced by a new one.
 
 use std::io;
 use std::pin::Pin;
@@ -24,11 +28,11 @@ use rondo_config::HttpLimits;
 /// Bytes that are read and discarded after a refusal, so that a client that is still sending sees the response.
 const LINGER_BYTES_MAX: usize = 256 << 10;
 
-/// Whether a request of the connection is being answered.
+/// Whether a handler is working on one of the connection's requests. The connection sets it, and the guard reads it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ActivityFlag(Arc<AtomicBool>);
 
-/// A request that is being answered, until this is dropped.
+/// Keeps the [`ActivityFlag`] set until this is dropped.
 pub(crate) struct ActiveRequest(ActivityFlag);
 
 impl ActivityFlag {
@@ -37,7 +41,7 @@ impl ActivityFlag {
         ActiveRequest(self.clone())
     }
 
-    fn get(&self) -> bool {
+    fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }
@@ -48,19 +52,20 @@ impl Drop for ActiveRequest {
     }
 }
 
+/// A client socket with timeouts and checked request heads.
 pub(crate) struct Guard<S> {
     stream: S,
     limits: Arc<HttpLimits>,
     activity: ActivityFlag,
     permit: ConnectionPermit,
     scanner: HeadScanner,
-    state: State,
-    /// When the current head began, or when the connection opened.
+    state: GuardState,
+    /// When the current head began, or, before the first read, when the connection opened. `None` outside a head.
     head_began: Option<Instant>,
     /// When a byte was last read or written.
-    active: Instant,
-    reading: Timer,
-    writing: Timer,
+    last_active: Instant,
+    read_timer: Timer,
+    write_timer: Timer,
     /// When the client stopped accepting the response.
     write_stalled: Option<Instant>,
     /// For how long the client may still pause while it reads. Bytes that it reads add to this, so that a client that
@@ -70,17 +75,16 @@ pub(crate) struct Guard<S> {
     refuse: Box<dyn Fn(BadHead) -> Bytes + Send>,
 }
 
-enum State {
+/// A connection is open until a head is refused, and then goes through the other states in order.
+enum GuardState {
+    /// Bytes pass between the client and hyper.
     Open,
     /// A head was refused. Its response waits until the previous request is answered.
     Refused(BadHead),
     /// The response to the refused head is being sent.
     Answering(Bytes),
     /// The response is sent. Further input is discarded for a limited time.
-    Lingering {
-        bytes_left: usize,
-        until: Instant,
-    },
+    Lingering { bytes_left: usize, until: Instant },
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Guard<S> {
@@ -99,121 +103,158 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Guard<S> {
             limits,
             activity,
             permit,
-            state: State::Open,
+            state: GuardState::Open,
             head_began: Some(now),
-            active: now,
-            reading: Timer::default(),
-            writing: Timer::default(),
+            last_active: now,
+            read_timer: Timer::default(),
+            write_timer: Timer::default(),
             write_stalled: None,
             refuse: Box::new(refuse),
         }
     }
 
+    /// Reads from the client, and scans the new bytes before hyper gets them.
     fn poll_open(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         if Pin::new(&mut self.stream).poll_read(cx, buf)?.is_pending() {
-            return self.poll_deadline(cx);
+            return self.poll_read_timeout(cx);
         }
-        self.active = Instant::now();
+
+        self.last_active = Instant::now();
         self.permit.mark_busy();
+
         if let Err(HeadRefusal { passed, why }) = self.scanner.scan(&buf.filled()[before..]) {
+            // hyper gets only the bytes before the refused head. An empty read would look like the end of the stream.
             buf.set_filled(before + passed);
-            self.state = State::Refused(why);
+            self.state = GuardState::Refused(why);
             return if passed > 0 { Poll::Ready(Ok(())) } else { self.poll_refused(cx, buf) };
         }
-        self.head_began = match self.head_began {
-            Some(began) if self.scanner.is_in_head() => Some(began),
-            _ => self.scanner.is_in_head().then_some(self.active),
-        };
+
+        if !self.scanner.is_in_head() {
+            self.head_began = None;
+        } else if self.head_began.is_none() {
+            self.head_began = Some(self.last_active);
+        }
         Poll::Ready(Ok(()))
     }
 
     /// Checks the timeout for heads or idle connections when there is nothing to read. Neither applies inside a body or
     /// while a request is being answered.
-    fn poll_deadline(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let deadline = match self.head_began {
-            _ if self.activity.get() => return Poll::Pending,
-            Some(began) => began + self.limits.head_timeout(),
-            None if self.scanner.is_lost() => self.active + self.limits.head_timeout(),
-            None if self.scanner.is_between() => {
-                if self.write_stalled.is_none() {
-                    self.permit.mark_idle(self.active.into_std());
-                }
-                self.active + self.limits.idle()
+    fn poll_read_timeout(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.activity.is_set() {
+            return Poll::Pending;
+        }
+
+        let deadline = if let Some(began) = self.head_began {
+            began + self.limits.head_timeout()
+        } else if self.scanner.is_lost() {
+            // The input is not valid HTTP, so the scanner cannot tell whether a head has begun.
+            self.last_active + self.limits.head_timeout()
+        } else if self.scanner.is_between() {
+            // The connection is between requests. It is idle unless a response is still waiting for the client.
+            if self.write_stalled.is_none() {
+                self.permit.mark_idle(self.last_active.into_std());
             }
-            None => return Poll::Pending,
+            self.last_active + self.limits.idle()
+        } else {
+            // The client is sending a body.
+            return Poll::Pending;
         };
-        ready!(self.reading.poll_until(cx, deadline));
+
+        ready!(self.read_timer.poll_until(cx, deadline));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 
+    /// Takes the place of reading once a head was refused: sends the error response, discards further input for a
+    /// while, and then fails, which makes hyper end the connection.
     fn poll_refused(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         loop {
             match &mut self.state {
-                State::Open => return Poll::Ready(Ok(())),
+                GuardState::Open => return Poll::Ready(Ok(())),
+
                 // hyper reads again once it has sent the current response.
-                State::Refused(_) if self.activity.get() => return Poll::Pending,
-                State::Refused(_) if self.write_stalled.is_some() => return broken(),
-                State::Refused(why) => self.state = State::Answering((self.refuse)(*why)),
-                State::Answering(unsent) if unsent.is_empty() => {
+                GuardState::Refused(_) if self.activity.is_set() => return Poll::Pending,
+                // The previous response is only partly sent, so the error response cannot follow it.
+                GuardState::Refused(_) if self.write_stalled.is_some() => return aborted(),
+                GuardState::Refused(why) => self.state = GuardState::Answering((self.refuse)(*why)),
+
+                GuardState::Answering(unsent) if unsent.is_empty() => {
                     ready!(Pin::new(&mut self.stream).poll_shutdown(cx))?;
                     let until = Instant::now() + self.limits.head_timeout();
-                    self.state = State::Lingering { bytes_left: LINGER_BYTES_MAX, until };
+                    self.state = GuardState::Lingering { bytes_left: LINGER_BYTES_MAX, until };
                 }
-                State::Answering(unsent) => {
+                GuardState::Answering(unsent) => {
                     let Poll::Ready(sent) = Pin::new(&mut self.stream).poll_write(cx, unsent)? else {
-                        ready!(self.writing.poll_until(cx, self.active + self.limits.body_stall()));
-                        return broken();
+                        ready!(self.write_timer.poll_until(cx, self.last_active + self.limits.body_stall()));
+                        return aborted();
                     };
                     unsent.advance(sent);
                 }
-                State::Lingering { bytes_left, until } => {
-                    let (before, until) = (buf.filled().len(), *until);
+
+                GuardState::Lingering { bytes_left, until } => {
+                    let before = buf.filled().len();
+                    let until = *until;
                     if Pin::new(&mut self.stream).poll_read(cx, buf)?.is_pending() {
-                        ready!(self.reading.poll_until(cx, until));
-                        return broken();
+                        ready!(self.read_timer.poll_until(cx, until));
+                        return aborted();
                     }
-                    let came = buf.filled().len() - before;
+
+                    let received = buf.filled().len() - before;
                     buf.set_filled(before);
-                    *bytes_left = bytes_left.saturating_sub(came);
-                    if came == 0 || *bytes_left == 0 {
-                        return broken();
+                    *bytes_left = bytes_left.saturating_sub(received);
+                    if received == 0 || *bytes_left == 0 {
+                        return aborted();
                     }
                 }
             }
         }
     }
 
+    /// Passes on the result of a write to the socket. Fails if the write has been pending for too long.
     fn poll_written(&mut self, cx: &mut Context<'_>, wrote: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
-        if let Poll::Ready(written) = &wrote {
-            self.active = Instant::now();
-            let earned = written.as_ref().map_or(0, |&bytes| bytes as u64 * 1_000_000 / BYTES_PER_SECOND_MIN);
-            let paused = self.write_stalled.take().map_or(Duration::ZERO, |since| self.active - since);
-            // The client would have been dropped after a longer pause, so the rest was a pause of this node.
-            let paused = paused.min(self.limits.body_stall());
-            let patience = self.patience.saturating_sub(paused) + Duration::from_micros(earned);
-            self.patience = patience.min(self.limits.body_stall() * PAUSES_MAX);
-            self.permit.mark_busy();
-            // The response may be complete. hyper may not read again before the next request arrives.
-            if !self.activity.get() && self.scanner.is_between() {
-                self.permit.mark_idle(self.active.into_std());
-            }
+        if let Poll::Ready(result) = &wrote {
+            let bytes = result.as_ref().copied().unwrap_or(0);
+            self.note_written(bytes);
             return wrote;
         }
-        let since = *self.write_stalled.get_or_insert_with(Instant::now);
-        ready!(self.writing.poll_until(cx, since + self.limits.body_stall().min(self.patience)));
+
+        let stalled_since = *self.write_stalled.get_or_insert_with(Instant::now);
+        let pause_max = self.limits.body_stall().min(self.patience);
+        ready!(self.write_timer.poll_until(cx, stalled_since + pause_max));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+    }
+
+    /// Notes that the socket has accepted this many bytes, which ends any stall.
+    fn note_written(&mut self, bytes: usize) {
+        self.last_active = Instant::now();
+
+        // The client would have been dropped after a pause longer than `body_stall`, so any excess was a pause of this
+        // node.
+        let paused = match self.write_stalled.take() {
+            Some(since) => (self.last_active - since).min(self.limits.body_stall()),
+            None => Duration::ZERO,
+        };
+        let earned = Duration::from_micros(bytes as u64 * 1_000_000 / BYTES_PER_SECOND_MIN);
+        let patience = self.patience.saturating_sub(paused) + earned;
+        self.patience = patience.min(self.limits.body_stall() * PAUSES_MAX);
+
+        // These may have been the last bytes of the response, and hyper may not read again before the next request
+        // arrives. So the connection is marked as idle here too. Marking it as busy first restarts its idle time.
+        self.permit.mark_busy();
+        if !self.activity.is_set() && self.scanner.is_between() {
+            self.permit.mark_idle(self.last_active.into_std());
+        }
     }
 }
 
-fn broken() -> Poll<io::Result<()>> {
+fn aborted() -> Poll<io::Result<()>> {
     Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()))
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guard<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.state {
-            State::Open => self.poll_open(cx, buf),
+            GuardState::Open => self.poll_open(cx, buf),
             _ => self.poll_refused(cx, buf),
         }
     }

@@ -1,9 +1,14 @@
-//! Checks the head of each request before hyper sees it.
+//! Checks the head of each HTTP/1 request (its request line and headers) before hyper sees it.
 //!
-//! hyper answers a head that it cannot parse with a status without a body. It accepts some heads that another server
-//! could read differently: it ignores `Content-Length` beside a `Transfer-Encoding`. The scanner refuses both. It parses
-//! heads with hyper's own parser, so that the two never disagree about where a head ends. It follows bodies (RFC 9112,
-//! sections 6 and 7) just far enough to know where the next head begins. hyper cannot tell, because it reads ahead.
+//! hyper has two shortcomings here. It responds to a head that it cannot parse with a bare status, without a body. And
+//! it accepts some heads that another server could read differently: for example, it ignores `Content-Length` beside a
+//! `Transfer-Encoding`. The [`HeadScanner`] refuses both kinds of head, with a reason.
+//!
+//! The connection's guard passes every byte that it receives to the scanner. The scanner parses heads with hyper's own
+//! parser, so that the two never disagree about where a head ends. It follows bodies (RFC 9112, sections 6 and 7) just
+//! far enough to know where the next head begins. hyper cannot report that position, because it reads ahead.
+
+mod response;
 
 use std::mem::MaybeUninit;
 
@@ -11,7 +16,6 @@ use httparse::{Error, Header, Request, Status};
 use memchr::memchr;
 
 use crate::connection::target;
-use crate::problem::{Kind, Problem};
 use rondo_config::HttpLimits;
 
 /// The part of the stream that the next byte belongs to.
@@ -28,16 +32,18 @@ enum StreamState {
     /// A chunk with this many bytes left, its line end included.
     Chunk(u64),
     /// The part after the last chunk.
-    Trailer(TrailerPlace),
+    Trailer(TrailerPosition),
     /// The stream is not valid HTTP. hyper will end the connection.
-    Lost,
+    Invalid,
 }
 
-/// Where the next byte of a trailer is. Only a CR with an LF ends a line, as for hyper. If a single LF did, a client could
-/// end the trailer for the scanner alone, and hide the next head in what the scanner takes for a body.
+/// Where the next byte of a trailer is. As in hyper, only CR LF ends a line. If a bare LF did, a client could make the
+/// scanner see the end of the trailer before hyper does, and hide the next head in what the scanner takes for a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum TrailerPlace {
+enum TrailerPosition {
+    /// At the start of a line.
     LineStart,
+    /// Inside a line.
     Line,
     /// After the CR of a line.
     LineEnd,
@@ -72,7 +78,7 @@ pub(crate) struct HeadRefusal {
 /// Scans the bytes that one connection receives.
 pub(crate) struct HeadScanner {
     state: StreamState,
-    /// The current head as far as it was received. Empty if it arrives in one piece, which is parsed where it is.
+    /// The bytes of the current head so far. A head that arrives in one piece is parsed without being copied here.
     partial: Vec<u8>,
     head_bytes_max: usize,
     fields_max: usize,
@@ -103,7 +109,7 @@ impl HeadScanner {
 
     /// Whether the stream turned out not to be valid HTTP.
     pub(crate) fn is_lost(&self) -> bool {
-        self.state == StreamState::Lost
+        self.state == StreamState::Invalid
     }
 
     /// Scans the next bytes. Must not be called again after a refusal.
@@ -124,46 +130,62 @@ impl HeadScanner {
     /// Takes the next part of a head. Returns its length and the state after it.
     fn take_head(&mut self, rest: &[u8]) -> Result<(usize, StreamState), BadHead> {
         let earlier = self.partial.len();
+        let incomplete = (rest.len(), StreamState::Head);
+
+        // A new head begins. It is copied only if it is incomplete.
         if earlier == 0 {
-            let parsed = self.parse(rest)?;
-            if parsed.is_none() {
-                self.partial.extend_from_slice(rest);
+            if let Some(parsed) = self.parse(rest)? {
+                return Ok(parsed);
             }
-            return Ok(parsed.unwrap_or((rest.len(), StreamState::Head)));
+            self.partial.extend_from_slice(rest);
+            return Ok(incomplete);
         }
+
+        // One byte beyond the limit is enough to show that the head is too large.
         let room = self.head_bytes_max + 1 - earlier;
         self.partial.extend_from_slice(&rest[..rest.len().min(room)]);
-        let parsed = if self.is_parse_due(earlier) { self.parse(&self.partial)? } else { None };
-        let Some((length, next)) = parsed else { return Ok((rest.len(), StreamState::Head)) };
+        if !self.is_parse_due(earlier) {
+            return Ok(incomplete);
+        }
+
+        let Some((length, next)) = self.parse(&self.partial)? else { return Ok(incomplete) };
         self.partial = Vec::new();
         Ok((length - earlier, next))
     }
 
-    /// Whether to parse a partial head again: at an empty line, at the limit, and each time its length has doubled. If
-    /// it were parsed for each piece, the time for a head in small pieces would grow with the square of its length.
+    /// Whether to parse a partial head again, now that it has grown from `earlier` bytes. If it were parsed for each
+    /// piece, the time for a head in small pieces would grow with the square of its length.
     fn is_parse_due(&self, earlier: usize) -> bool {
-        let (length, added) = (self.partial.len(), &self.partial[earlier.saturating_sub(2)..]);
-        let has = |line_ends: &[u8]| added.windows(line_ends.len()).any(|bytes| bytes == line_ends);
-        length > self.head_bytes_max
-            || length.next_power_of_two() > earlier.next_power_of_two()
-            || has(b"\n\n")
-            || has(b"\n\r\n")
+        let length = self.partial.len();
+        let is_over_limit = length > self.head_bytes_max;
+        let has_doubled = length.next_power_of_two() > earlier.next_power_of_two();
+        if is_over_limit || has_doubled {
+            return true;
+        }
+
+        // An empty line ends the head. The line ends that form it may begin in the last two of the earlier bytes.
+        let added = &self.partial[earlier.saturating_sub(2)..];
+        let contains = |line_ends: &[u8]| added.windows(line_ends.len()).any(|bytes| bytes == line_ends);
+        contains(b"\n\n") || contains(b"\n\r\n")
     }
 
-    /// Parses the head at the start of `text`. Returns its length and the state after it, or `None` if it is incomplete.
+    /// Parses the head at the start of `text`. Returns its length and the state after it, or `None` if it is
+    /// incomplete.
     fn parse(&self, text: &[u8]) -> Result<Option<(usize, StreamState)>, BadHead> {
         let allowed = &text[..text.len().min(self.head_bytes_max)];
         let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
         let mut request = Request::new(&mut []);
+
         match request.parse_with_uninit_headers(allowed, &mut fields[..self.fields_max]) {
             Ok(Status::Complete(length)) => {
                 target::check(request.path.unwrap_or_default())?;
                 Ok(Some((length, state_after(request.headers)?)))
             }
             Ok(Status::Partial) if allowed.len() == text.len() => Ok(None),
+            // The head exceeds the limit. If the parser has not seen the version, the request line alone is too long.
             Ok(Status::Partial) if request.version.is_none() => Err(BadHead::PathTooLong),
             Ok(Status::Partial) => Err(BadHead::HeadTooLarge),
-            Err(error) => Err(reason(error, allowed)),
+            Err(error) => Err(classify_error(error, allowed)),
         }
     }
 }
@@ -173,30 +195,55 @@ impl StreamState {
     fn take_body(self, rest: &[u8]) -> (usize, Self) {
         let all = rest.len();
         match self {
-            Self::Head | Self::Lost => (all, self),
+            Self::Head | Self::Invalid => (all, self),
+
             Self::Body(left) if left <= all as u64 => (left as usize, Self::Head),
             Self::Body(left) => (all, Self::Body(left - all as u64)),
+
+            Self::ChunkSize(size) => Self::take_size_digit(size, rest[0]),
+            Self::ChunkExtension(size) => match memchr(b'\n', rest) {
+                Some(line_end) => (line_end + 1, Self::after_size_line(size)),
+                None => (all, self),
+            },
             Self::Chunk(left) if left <= all as u64 => (left as usize, Self::ChunkSize(None)),
             Self::Chunk(left) => (all, Self::Chunk(left - all as u64)),
-            Self::ChunkSize(size) => match (char::from(rest[0]).to_digit(16), size) {
-                (Some(digit), _) => {
-                    let size = size.unwrap_or(0).checked_mul(16).map(|size| size + u64::from(digit));
-                    (1, size.map_or(Self::Lost, |size| Self::ChunkSize(Some(size))))
-                }
-                (None, Some(size)) => (0, Self::ChunkExtension(size)),
-                (None, None) => (0, Self::Lost),
-            },
-            Self::ChunkExtension(size) => match (memchr(b'\n', rest), size.checked_add(2)) {
-                (None, _) => (all, self),
-                (Some(end), _) if size == 0 => (end + 1, Self::Trailer(TrailerPlace::LineStart)),
-                (Some(end), with_line_end) => (end + 1, with_line_end.map_or(Self::Lost, Self::Chunk)),
-            },
-            Self::Trailer(place) => (1, place.after(rest[0])),
+
+            Self::Trailer(position) => (1, position.after(rest[0])),
+        }
+    }
+
+    /// Takes `byte` if it is another hexadecimal digit of a chunk size. Returns the bytes taken and the next state.
+    fn take_size_digit(size_so_far: Option<u64>, byte: u8) -> (usize, Self) {
+        let Some(digit) = char::from(byte).to_digit(16) else {
+            // The size has ended. It needs at least one digit.
+            return match size_so_far {
+                Some(size) => (0, Self::ChunkExtension(size)),
+                None => (0, Self::Invalid),
+            };
+        };
+
+        match size_so_far.unwrap_or(0).checked_mul(16) {
+            Some(shifted) => (1, Self::ChunkSize(Some(shifted + u64::from(digit)))),
+            None => (1, Self::Invalid),
+        }
+    }
+
+    /// The state after the line that announces a chunk of this size.
+    fn after_size_line(size: u64) -> Self {
+        // An empty chunk is the last one.
+        if size == 0 {
+            return Self::Trailer(TrailerPosition::LineStart);
+        }
+
+        // CR LF follows the data.
+        match size.checked_add(2) {
+            Some(with_line_end) => Self::Chunk(with_line_end),
+            None => Self::Invalid,
         }
     }
 }
 
-impl TrailerPlace {
+impl TrailerPosition {
     fn after(self, byte: u8) -> StreamState {
         let next = match (self, byte) {
             (Self::End, b'\n') => return StreamState::Head,
@@ -204,43 +251,64 @@ impl TrailerPlace {
             (Self::Line, b'\r') => Self::LineEnd,
             (Self::LineStart | Self::Line, _) => Self::Line,
             (Self::LineEnd, b'\n') => Self::LineStart,
-            (Self::LineEnd | Self::End, _) => return StreamState::Lost,
+            (Self::LineEnd | Self::End, _) => return StreamState::Invalid,
         };
         StreamState::Trailer(next)
     }
 }
 
-/// The state after a head with these fields.
+/// The state after a head with these fields, which say whether a body follows and how its end is found.
 fn state_after(fields: &[Header<'_>]) -> Result<StreamState, BadHead> {
-    let values = |name: &'static str| {
-        let named = fields.iter().filter(move |field| field.name.eq_ignore_ascii_case(name));
-        named.map(|field| field.value)
-    };
-    let (mut lengths, mut codings) = (values("content-length"), values("transfer-encoding"));
-    match (lengths.next(), lengths.next(), codings.next(), codings.next()) {
-        (None, _, None, _) => Ok(StreamState::Head),
-        (Some(_), _, Some(_), _) => Err(BadHead::BothLengths),
-        (Some(text), None, ..) => match length(text).ok_or(BadHead::BadContentLength)? {
-            0 => Ok(StreamState::Head),
-            bytes => Ok(StreamState::Body(bytes)),
-        },
-        (Some(_), ..) => Err(BadHead::BadContentLength),
-        (_, _, Some(coding), None) if coding.eq_ignore_ascii_case(b"chunked") => Ok(StreamState::ChunkSize(None)),
-        _ => Err(BadHead::BadTransferEncoding),
+    let mut lengths = values_of(fields, "content-length");
+    let mut codings = values_of(fields, "transfer-encoding");
+
+    match (lengths.next(), codings.next()) {
+        (None, None) => Ok(StreamState::Head),
+        (Some(_), Some(_)) => Err(BadHead::BothLengths),
+        (Some(length), None) => {
+            let is_repeated = lengths.next().is_some();
+            if is_repeated {
+                return Err(BadHead::BadContentLength);
+            }
+
+            match parse_content_length(length) {
+                None => Err(BadHead::BadContentLength),
+                Some(0) => Ok(StreamState::Head),
+                Some(bytes) => Ok(StreamState::Body(bytes)),
+            }
+        }
+        (None, Some(coding)) => {
+            let is_repeated = codings.next().is_some();
+            if is_repeated || !coding.eq_ignore_ascii_case(b"chunked") {
+                return Err(BadHead::BadTransferEncoding);
+            }
+
+            Ok(StreamState::ChunkSize(None))
+        }
     }
 }
 
-/// Parses a `Content-Length`. Only digits are allowed: `+5`, `5, 5` and an empty value are refused.
-fn length(value: &[u8]) -> Option<u64> {
-    let text = std::str::from_utf8(value).ok()?;
-    text.bytes().all(|b| b.is_ascii_digit()).then(|| text.parse().ok()).flatten()
+/// The values of all fields with this name.
+fn values_of<'a>(fields: &[Header<'a>], name: &'static str) -> impl Iterator<Item = &'a [u8]> {
+    fields.iter().filter(move |field| field.name.eq_ignore_ascii_case(name)).map(|field| field.value)
 }
 
-/// The reason for an error of the parser, which does not say where the error is.
-fn reason(error: Error, text: &[u8]) -> BadHead {
+/// Parses a `Content-Length`. Only digits are allowed: `+5`, `5, 5` and an empty value are refused.
+fn parse_content_length(value: &[u8]) -> Option<u64> {
+    let text = std::str::from_utf8(value).ok()?;
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok()
+}
+
+/// Finds the reason for a parser error. The parser does not say where the error is, so this searches the head for it.
+fn classify_error(error: Error, text: &[u8]) -> BadHead {
+    // The head's lines, without any empty lines before it or the bytes after it.
     let lines = text.split(|&byte| byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line));
     let mut lines = lines.skip_while(|line| line.is_empty()).take_while(|line| !line.is_empty());
     let is_control = |byte: &u8| byte.is_ascii_control() && *byte != b'\t';
+
     match error {
         Error::TooManyHeaders => BadHead::TooManyFields,
         _ if lines.clone().any(|line| line.iter().any(is_control)) => BadHead::ControlByte,
@@ -248,36 +316,6 @@ fn reason(error: Error, text: &[u8]) -> BadHead {
         Error::HeaderName | Error::HeaderValue => BadHead::BadField,
         Error::Token if lines.next().is_some_and(|line| std::str::from_utf8(line).is_err()) => BadHead::BadTarget,
         _ => BadHead::BadRequestLine,
-    }
-}
-
-impl BadHead {
-    /// The error response for this refusal.
-    pub(crate) fn problem(self, limits: &HttpLimits) -> Problem {
-        let (kind, detail) = match self {
-            Self::PathTooLong => (Kind::UriTooLong, format!("the request line exceeds {} bytes", limits.head_bytes)),
-            Self::HeadTooLarge => (Kind::HeadTooLarge, format!("the request head exceeds {} bytes", limits.head_bytes)),
-            Self::TooManyFields => (Kind::HeadTooLarge, format!("more than {} header fields", limits.header_fields)),
-            Self::BothLengths => {
-                (Kind::BadRequest, "the request has both Content-Length and Transfer-Encoding; send only one".into())
-            }
-            Self::BadContentLength => (Kind::BadRequest, "Content-Length must be a single number".into()),
-            Self::BadTransferEncoding => (Kind::BadRequest, "Transfer-Encoding must be chunked, and only once".into()),
-            Self::BadRequestLine => {
-                let allowed = "the first line must be METHOD /path HTTP/1.1, with one space between the parts";
-                (Kind::BadRequest, allowed.into())
-            }
-            Self::BadTarget => {
-                let allowed = "the request target must be a /path?query in UTF-8; < > # \" ` must be percent-encoded";
-                (Kind::BadRequest, allowed.into())
-            }
-            Self::BadField => (Kind::BadRequest, "a header field is not of the form Name: value".into()),
-            Self::FoldedField => {
-                (Kind::BadRequest, "a header field begins with whitespace; folded fields are not allowed".into())
-            }
-            Self::ControlByte => (Kind::BadRequest, "the request head contains a control character".into()),
-        };
-        Problem::new(kind, detail)
     }
 }
 

@@ -1,7 +1,11 @@
-//! HTTP/2. A client chooses it when it begins TLS (ALPN). Many requests then share a connection, each as a stream.
+//! Serves an HTTP/2 connection. A client chooses HTTP/2 during the TLS handshake (ALPN), and many requests then share
+//! the connection, each as a stream.
 //!
-//! The guard of HTTP/1 connections sees only the bytes of the socket, where the streams are mixed. So their limits are here: a
-//! client must take its responses, and a connection without requests ends.
+//! The guard that enforces timeouts for HTTP/1 sees only the bytes of the socket, where the streams are mixed. So this
+//! file has its own versions of two limits:
+//! - A connection without requests is closed. [`ConnectionActivity`] counts the open requests.
+//! - A stream whose client reads its response too slowly is reset. Each stream has a [`Patience`], which the response
+//!   body ([`SentBody`]) updates and the stream's task ([`StreamExecutor`]) watches.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -43,7 +47,8 @@ const PIECE_BYTES: usize = 16 << 10;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 tokio::task_local! {
-    /// The patience with the client of the current stream.
+    /// The current stream's patience. hyper spawns a stream and calls the service separately, so the executor passes
+    /// it to the service in this way.
     static PATIENCE: Arc<Patience>;
 }
 
@@ -57,26 +62,34 @@ pub(crate) async fn serve(
 ) {
     let limits = http.here().state().limits().clone();
     let _connected = http.here().state().counters().connected();
-    let requests = Arc::new(Requests::new(permit.clone()));
+    let activity = Arc::new(ConnectionActivity::new(permit.clone()));
+
     let service = service_fn(|request: Request<Incoming>| {
-        let (http, open) = (http.here().clone(), OpenRequest::begin(&requests));
+        let http = http.here().clone();
+        let open = OpenRequest::begin(&activity);
+
         async move {
             let patience = PATIENCE.with(Arc::clone);
             let response = answer(&http, request, client).await;
-            http.state().refusals.wait(response.status(), &open.0.last_refusal).await;
+
+            http.state().refusals.wait(response.status(), &open.activity.last_refusal).await;
             if dismissal::ends_connection(http.state().service(), response.status()) {
-                open.0.dismissed.notify_one();
+                open.activity.dismissed.notify_one();
             }
+
             Ok::<_, Infallible>(response.map(|body| SentBody { body, rest: Bytes::new(), patience, _open: open }))
         }
     });
-    let mut builder = http2::Builder::new(Streams(limits.clone()));
+
+    let mut builder = http2::Builder::new(StreamExecutor(limits.clone()));
     builder.max_concurrent_streams(STREAMS_MAX).max_header_list_size(limits.head_bytes as u32);
     let connection = builder.serve_connection(TokioIo::new(stream), service);
     tokio::pin!(connection);
-    let (age, mut is_ending) = (AgeLimit::new(&limits, client), false);
+
+    let age = AgeLimit::new(&limits, client);
+    let mut is_ending = false;
     loop {
-        tokio::select! {
+        let should_shut_down = tokio::select! {
             biased;
             ended = connection.as_mut() => {
                 if let Err(error) = ended {
@@ -84,67 +97,73 @@ pub(crate) async fn serve(
                 }
                 return;
             }
-            () = until_signalled(&mut drain), if !is_ending => {
-                is_ending = true;
-                connection.as_mut().graceful_shutdown();
-            }
-            () = requests.dismissed.notified(), if !is_ending => {
-                is_ending = true;
-                connection.as_mut().graceful_shutdown();
-            }
+            () = until_signalled(&mut drain), if !is_ending => true,
+            () = activity.dismissed.notified(), if !is_ending => true,
             () = permit.close_requested() => return,
             _ = client_timeout(CHECK_INTERVAL, pending::<()>()) => {
                 // A client that has chosen a node that is not ready gets its first response.
-                if requests.has_served() && !dismissal::is_ready(http.here().state().service()) {
-                    requests.dismissed.notify_one();
+                if activity.has_served() && !dismissal::is_ready(http.here().state().service()) {
+                    activity.dismissed.notify_one();
                 }
-                match requests.are_missing(&limits, Instant::now()) || !is_ending && age.is_reached() {
-                    true if is_ending => return,
-                    true => {
-                        is_ending = true;
-                        connection.as_mut().graceful_shutdown();
-                    }
-                    false => {}
+
+                let is_idle_too_long = activity.is_idle_too_long(&limits, Instant::now());
+                if is_ending && is_idle_too_long {
+                    // The client was told to close the connection, and has not done so.
+                    return;
                 }
+                !is_ending && (is_idle_too_long || age.is_reached())
             }
+        };
+
+        // Tell the client to send no more requests. Those in flight continue.
+        if should_shut_down {
+            is_ending = true;
+            connection.as_mut().graceful_shutdown();
         }
     }
 }
 
+/// Passes a request to the router, unless it has too many header fields.
 async fn answer(http: &Http, request: Request<Incoming>, client: Option<SocketAddr>) -> Response<Body> {
     let fields_max = http.state().limits().header_fields;
     if request.headers().len() as u64 <= fields_max {
         return http.answer(request, client).await;
     }
+
     let problem = Problem::new(Kind::HeadTooLarge, format!("the request has more than {fields_max} header fields"));
     problem.respond(&http.state().ids().request_id()).map(Either::Left)
 }
 
-/// Runs the streams. A stream whose client does not take its response is reset. The others go on.
+/// Runs each stream as a task. When a stream's patience is exhausted, its task ends, which resets only that stream.
 #[derive(Clone)]
-struct Streams(Arc<HttpLimits>);
+struct StreamExecutor(Arc<HttpLimits>);
 
-impl<F: Future + Send + 'static> Executor<F> for Streams {
+impl<F: Future + Send + 'static> Executor<F> for StreamExecutor {
     fn execute(&self, stream: F) {
         let patience = Arc::new(Patience::new(self.0.body_stall()));
         tokio::spawn(async move {
             tokio::select! {
                 _ = PATIENCE.scope(patience.clone(), contained("a stream", stream)) => {}
-                () = patience.is_over() => {}
+                () = patience.until_exhausted() => {}
             }
         });
     }
 }
 
-/// How long the client of a stream may still pause while it reads, as for HTTP/1: bytes that it takes add to this.
+/// How long the client of a stream may still pause while it reads the response.
+///
+/// Each pause uses up some of this allowance, and each piece of the response adds to it. So a client that reads a
+/// little now and then cannot keep a response in memory for hours. The guard applies the same rule to HTTP/1.
 struct Patience {
+    /// The longest single pause.
     stall: Duration,
     state: Mutex<PatienceState>,
 }
 
 struct PatienceState {
+    /// The remaining allowance for pauses.
     left: Duration,
-    /// Since when a piece waits for the client.
+    /// Since when a piece has been waiting for the client, if one is.
     waiting: Option<Instant>,
 }
 
@@ -154,52 +173,55 @@ impl Patience {
     }
 
     /// Notes that the client has taken all pieces so far.
-    fn taken(&self, now: Instant) {
+    fn note_taken(&self, now: Instant) {
         let mut state = self.state.lock();
         let paused = state.waiting.take().map_or(Duration::ZERO, |since| now - since);
-        // The client would have been dropped after a longer pause, so the rest was a pause of this node.
+
+        // The client would have been dropped after a pause longer than `stall`, so any excess was a pause of this node.
         state.left = state.left.saturating_sub(paused.min(self.stall));
     }
 
     /// Notes that a piece waits for the client.
-    fn offered(&self, bytes: usize, now: Instant) {
+    fn note_offered(&self, bytes: usize, now: Instant) {
         let mut state = self.state.lock();
         let earned = Duration::from_micros(bytes as u64 * 1_000_000 / BYTES_PER_SECOND_MIN);
         state.left = (state.left + earned).min(self.stall * PAUSES_MAX);
         state.waiting = Some(now);
     }
 
-    fn has_ended(&self, now: Instant) -> bool {
+    fn is_exhausted(&self, now: Instant) -> bool {
         let state = self.state.lock();
         state.waiting.is_some_and(|since| now - since > state.left.min(self.stall))
     }
 
-    async fn is_over(&self) {
-        while !self.has_ended(Instant::now()) {
+    async fn until_exhausted(&self) {
+        while !self.is_exhausted(Instant::now()) {
             client_timeout(CHECK_INTERVAL, pending::<()>()).await;
         }
     }
 }
 
-/// The requests of one connection.
-struct Requests {
+/// What the requests of one connection share.
+struct ConnectionActivity {
     permit: ConnectionPermit,
     last_refusal: LastRefusal,
     /// Notified when the client should send further requests to another node.
     dismissed: Notify,
-    state: Mutex<RequestsState>,
+    state: Mutex<ActivityState>,
 }
 
-struct RequestsState {
+struct ActivityState {
+    /// The number of requests whose responses are not complete yet.
     open: u32,
-    /// Since when there is none.
+    /// When the last open request ended, or when the connection opened.
     idle_since: Instant,
+    /// Whether any request has begun.
     has_served: bool,
 }
 
-impl Requests {
+impl ConnectionActivity {
     fn new(permit: ConnectionPermit) -> Self {
-        let state = Mutex::new(RequestsState { open: 0, idle_since: Instant::now(), has_served: false });
+        let state = Mutex::new(ActivityState { open: 0, idle_since: Instant::now(), has_served: false });
         Self { permit, last_refusal: LastRefusal::default(), dismissed: Notify::new(), state }
     }
 
@@ -207,33 +229,36 @@ impl Requests {
         self.state.lock().has_served
     }
 
-    /// Whether the connection had no request for too long.
-    fn are_missing(&self, limits: &HttpLimits, now: Instant) -> bool {
+    /// Whether the connection has had no request for too long. Before its first request, the head timeout applies.
+    fn is_idle_too_long(&self, limits: &HttpLimits, now: Instant) -> bool {
         let state = self.state.lock();
         let idle_max = if state.has_served { limits.idle() } else { limits.head_timeout() };
         state.open == 0 && now - state.idle_since > idle_max
     }
 }
 
-/// A request and its response, until this is dropped.
-struct OpenRequest(Arc<Requests>);
+/// Counts a request as open until this is dropped with the body of its response.
+struct OpenRequest {
+    activity: Arc<ConnectionActivity>,
+}
 
 impl OpenRequest {
-    fn begin(requests: &Arc<Requests>) -> Self {
-        let mut state = requests.state.lock();
-        (state.open, state.has_served) = (state.open + 1, true);
-        requests.permit.mark_busy();
-        Self(requests.clone())
+    fn begin(activity: &Arc<ConnectionActivity>) -> Self {
+        let mut state = activity.state.lock();
+        state.open += 1;
+        state.has_served = true;
+        activity.permit.mark_busy();
+        Self { activity: activity.clone() }
     }
 }
 
 impl Drop for OpenRequest {
     fn drop(&mut self) {
-        let mut state = self.0.state.lock();
+        let mut state = self.activity.state.lock();
         state.open -= 1;
         if state.open == 0 {
             state.idle_since = Instant::now();
-            self.0.permit.mark_idle(state.idle_since.into_std());
+            self.activity.permit.mark_idle(state.idle_since.into_std());
         }
     }
 }
@@ -241,7 +266,7 @@ impl Drop for OpenRequest {
 /// The body of a response, in pieces. hyper asks for the next one only when the client has room for it.
 struct SentBody {
     body: Body,
-    /// What is left of the current part.
+    /// What is left of the latest frame of `body`.
     rest: Bytes,
     patience: Arc<Patience>,
     _open: OpenRequest,
@@ -252,18 +277,18 @@ impl hyper::body::Body for SentBody {
     type Error = <Body as hyper::body::Body>::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        self.patience.taken(Instant::now());
+        self.patience.note_taken(Instant::now());
+
         if self.rest.is_empty() {
-            let next = ready!(Pin::new(&mut self.body).poll_frame(cx));
-            match next.map(|frame| frame.map(Frame::into_data)) {
-                Some(Ok(Ok(data))) => self.rest = data,
-                Some(Ok(Err(other))) => return Poll::Ready(Some(Ok(other))),
-                Some(Err(error)) => return Poll::Ready(Some(Err(error))),
-                None => return Poll::Ready(None),
+            let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(cx)) else { return Poll::Ready(None) };
+            match frame?.into_data() {
+                Ok(data) => self.rest = data,
+                Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
             }
         }
+
         let piece = PIECE_BYTES.min(self.rest.len());
-        self.patience.offered(piece, Instant::now());
+        self.patience.note_offered(piece, Instant::now());
         Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(piece)))))
     }
 
@@ -272,7 +297,9 @@ impl hyper::body::Body for SentBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let (body, rest) = (self.body.size_hint(), self.rest.len() as u64);
+        let body = self.body.size_hint();
+        let rest = self.rest.len() as u64;
+
         let mut hint = SizeHint::new();
         hint.set_lower(body.lower() + rest);
         if let Some(upper) = body.upper() {
@@ -293,8 +320,8 @@ mod tests {
     fn a_connection_without_requests_ends() {
         let limits = HttpLimits::default();
         let (permit, _) = ConnectionLimit::new(1).take([127, 0, 0, 1].into()).unwrap();
-        let requests = Arc::new(Requests::new(permit));
-        let after = |time: Duration| requests.are_missing(&limits, Instant::now() + time + SECOND);
+        let requests = Arc::new(ConnectionActivity::new(permit));
+        let after = |time: Duration| requests.is_idle_too_long(&limits, Instant::now() + time + SECOND);
         assert!(after(limits.head_timeout()), "a client that sends nothing");
         let open = OpenRequest::begin(&requests);
         assert!(!after(10 * limits.idle()));
@@ -306,28 +333,28 @@ mod tests {
     async fn a_pause_of_the_node_does_not_end_a_download() {
         use futures_util::FutureExt;
         let patience = Patience::new(30 * SECOND);
-        patience.offered(PIECE_BYTES, Instant::now());
-        let mut over = Box::pin(patience.is_over());
+        patience.note_offered(PIECE_BYTES, Instant::now());
+        let mut over = Box::pin(patience.until_exhausted());
         assert_eq!(over.as_mut().now_or_never(), None);
         tokio::time::advance(3_600 * SECOND).await;
         assert_eq!(over.now_or_never(), None, "the socket was not polled yet");
-        patience.taken(Instant::now());
-        patience.offered(PIECE_BYTES, Instant::now());
-        assert!(!patience.has_ended(Instant::now() + 29 * SECOND));
+        patience.note_taken(Instant::now());
+        patience.note_offered(PIECE_BYTES, Instant::now());
+        assert!(!patience.is_exhausted(Instant::now() + 29 * SECOND));
     }
 
     #[test]
     fn a_client_may_pause_but_not_for_ever() {
         let (patience, mut now) = (Patience::new(30 * SECOND), Instant::now());
-        assert!(!patience.has_ended(now + 3_600 * SECOND), "the node itself is slow");
-        patience.offered(PIECE_BYTES, now);
-        assert!(!patience.has_ended(now + 29 * SECOND) && patience.has_ended(now + 31 * SECOND));
+        assert!(!patience.is_exhausted(now + 3_600 * SECOND), "the node itself is slow");
+        patience.note_offered(PIECE_BYTES, now);
+        assert!(!patience.is_exhausted(now + 29 * SECOND) && patience.is_exhausted(now + 31 * SECOND));
         // A client that takes a piece every 29 s would keep a response of 4 MiB for two hours.
         let pieces = (0..100).take_while(|_| {
             now += 29 * SECOND;
-            let goes_on = !patience.has_ended(now);
-            patience.taken(now);
-            patience.offered(PIECE_BYTES, now);
+            let goes_on = !patience.is_exhausted(now);
+            patience.note_taken(now);
+            patience.note_offered(PIECE_BYTES, now);
             goes_on
         });
         assert!((5..15).contains(&pieces.count()));

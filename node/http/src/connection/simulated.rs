@@ -1,4 +1,7 @@
-//! A connection from a client of the simulator.
+//! Serves a client connection in the simulator.
+//!
+//! The simulator calls this in place of `serve_connection`. Its clients speak HTTP/1 over an in-memory pipe, so their
+//! requests pass through the same router and handlers as real ones.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -17,6 +20,7 @@ pub fn serve_simulated(pipe: DuplexStream, http: Arc<Http>) -> BoxFuture<'static
         let http = http.clone();
         async move { Ok::<_, Infallible>(http.answer(request, None).await) }
     });
+
     let connection = http1::Builder::new().header_read_timeout(None).serve_connection(TokioIo::new(pipe), service);
     Box::pin(async move { drop(connection.await) })
 }

@@ -1,4 +1,7 @@
-//! The client port of a node that has no store yet. It answers the probes, so that an orchestrator lets it work.
+//! Serves the client port of a node that has not opened its store yet, as while it migrates its data.
+//!
+//! The ordinary server needs the store. This small one takes its place and responds to the probes, so that an
+//! orchestrator such as Kubernetes leaves the node running until it has finished.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -31,10 +34,15 @@ pub async fn serve_starting(
     tls: Option<&TlsIdentity>,
     waiting_for: impl Fn() -> String,
 ) {
-    let ((_open, closed), ids) = (watch::channel(false), RequestIds::new(std::process::id().into()));
+    // The sender stays alive and never signals, so the accept loop runs until this future is dropped.
+    let (_open, closed) = watch::channel(false);
+    let ids = RequestIds::new(std::process::id().into());
+
     let dispatch = |stream, permit: crate::ConnectionPermit| {
-        let answers = Answers { waiting_for: waiting_for(), request_id: ids.request_id() };
-        let serving = client_timeout(http.limits.head_timeout(), answers.accept(stream, tls.map(only_http1)));
+        let responder = Responder { waiting_for: waiting_for(), request_id: ids.request_id() };
+        let acceptor = tls.map(only_http1);
+        let serving = client_timeout(http.limits.head_timeout(), responder.accept(stream, acceptor));
+
         tokio::spawn(async move {
             tokio::select! {
                 _ = serving => {}
@@ -45,18 +53,21 @@ pub async fn serve_starting(
     crate::accept(listener, http, closed, dispatch).await;
 }
 
+/// A TLS acceptor that does not offer HTTP/2, which this server does not speak.
 fn only_http1(identity: &TlsIdentity) -> TlsAcceptor {
     let mut config = Arc::unwrap_or_clone(identity.current().server.clone());
     config.alpn_protocols.clear();
     Arc::new(config).into()
 }
 
-struct Answers {
+/// Responds to the one request of a connection.
+struct Responder {
+    /// What the node was waiting for when the connection arrived.
     waiting_for: String,
     request_id: String,
 }
 
-impl Answers {
+impl Responder {
     async fn accept(self, stream: std::net::TcpStream, tls: Option<TlsAcceptor>) -> std::io::Result<()> {
         let stream = TcpStream::from_std(stream)?;
         match tls {
@@ -73,6 +84,7 @@ impl Answers {
             }
             std::future::ready(Ok::<_, Infallible>(response))
         });
+
         let mut builder = http1::Builder::new();
         builder.header_read_timeout(None).max_buf_size(BUFFER_BYTES_MAX).keep_alive(false);
         builder.serve_connection(TokioIo::new(stream), service).await.map_err(std::io::Error::other)
@@ -80,17 +92,21 @@ impl Answers {
 
     fn answer(&self, request: &Request<Incoming>) -> Response<Full<Bytes>> {
         let is_read = [Method::GET, Method::HEAD].contains(request.method());
+        let is_verbose = request.uri().query().is_some_and(|query| query.starts_with("verbose"));
+
         match request.uri().path() {
             "/livez" if is_read => with_type("text/plain; charset=utf-8", "ok\n"),
-            "/readyz" if is_read && request.uri().query().is_some_and(|query| query.starts_with("verbose")) => {
+            "/readyz" if is_read && is_verbose => {
                 let waiting_for = Some(self.waiting_for.clone());
                 let mut response = json(&rondo_api::Readiness { waiting_for, ..Default::default() });
                 *response.status_mut() = Kind::NotReady.status();
                 response
             }
             _ => {
-                let problem = Problem::new(Kind::NotReady, format!("waiting for {}", self.waiting_for));
-                let problem = if is_read { problem } else { problem.outcome(rondo_coordinator::Outcome::NotApplied) };
+                let mut problem = Problem::new(Kind::NotReady, format!("waiting for {}", self.waiting_for));
+                if !is_read {
+                    problem = problem.outcome(rondo_coordinator::Outcome::NotApplied);
+                }
                 problem.respond(&self.request_id)
             }
         }

@@ -1,7 +1,13 @@
 //! Timeouts for clients, which allow for a pause of the node itself.
 //!
-//! When a frozen or starved process continues, its timers can fire before the runtime has polled its sockets. A request that
-//! arrived in time would be dropped unread. So a timer that fires late is extended by as much as it was late.
+//! An ordinary timer would blame the client for such a pause:
+//!
+//! 1. The process is frozen, or starved of processor time.
+//! 2. A request arrives in time, and waits in the socket while the deadline passes.
+//! 3. The process continues. The timer fires before the runtime has polled the socket, and the request is dropped.
+//!
+//! So a timer that fires late is extended by as much as it was late. Connections use [`client_timeout`] or a [`Timer`]
+//! whenever they wait for a client.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -12,7 +18,7 @@ use tokio::time::{Instant, Sleep};
 
 /// The longest extension. It is enough to poll all sockets, and to finish a TLS handshake.
 const EXTENSION_MAX: Duration = Duration::from_secs(2);
-/// An extension that ends later than this has met another pause, and is extended in turn.
+/// If an extension ends at least this late, the node has paused again, and the deadline is extended once more.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// The most extensions of one deadline, so that a node whose timers are always late still drops silent clients.
 const EXTENSIONS_MAX: u8 = 5;
@@ -25,34 +31,47 @@ pub(super) struct Timer {
     extension: Option<Extension>,
 }
 
+/// How far a deadline has been extended.
 #[derive(Clone, Copy)]
 struct Extension {
+    /// The caller's deadline. The extension no longer applies once the caller passes a different one.
     deadline: Instant,
+    /// The extended deadline.
     until: Instant,
+    /// The number of extensions so far.
     count: u8,
 }
 
 impl Timer {
+    /// Is ready once `deadline` and all its extensions have passed.
     pub(super) fn poll_until(&mut self, cx: &mut Context<'_>, deadline: Instant) -> Poll<()> {
         loop {
-            let extension = self.extension.filter(|extension| extension.deadline == deadline);
-            let Extension { until, count, .. } = extension.unwrap_or(Extension { deadline, until: deadline, count: 0 });
+            let Extension { until, count, .. } = match self.extension {
+                Some(extension) if extension.deadline == deadline => extension,
+                _ => Extension { deadline, until: deadline, count: 0 },
+            };
             ready!(self.poll_sleep(cx, until));
-            let late = until.elapsed();
-            let has_polled_sockets = count > 0 && late < PAUSE_MIN;
+
+            // If an extension has ended on time, the node was running, and has had the chance to poll its sockets.
+            let lateness = until.elapsed();
+            let has_polled_sockets = count > 0 && lateness < PAUSE_MIN;
             if has_polled_sockets || count == EXTENSIONS_MAX {
                 return Poll::Ready(());
             }
-            let until = Instant::now() + late.min(EXTENSION_MAX);
+
+            let until = Instant::now() + lateness.min(EXTENSION_MAX);
             self.extension = Some(Extension { deadline, until, count: count + 1 });
         }
     }
 
+    /// Is ready once `until` has passed.
     fn poll_sleep(&mut self, cx: &mut Context<'_>, until: Instant) -> Poll<()> {
         let sleep = self.sleep.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(until)));
         if sleep.deadline() > until {
             sleep.as_mut().reset(until);
         }
+
+        // The sleep may still be set for an earlier time. It is moved only when it fires.
         while sleep.as_mut().poll(cx).is_ready() {
             if sleep.deadline() >= until {
                 return Poll::Ready(());

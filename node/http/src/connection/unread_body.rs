@@ -1,8 +1,14 @@
-//! Handles the rest of a request's body that its handler did not read.
+//! Deals with the part of a request's body that its handler did not read, for example because it refused the request.
 //!
-//! The client must send the rest before its next request on the connection. A small rest is read and discarded.
-//! Otherwise the response has `Connection: close`, so that a client with a connection pool does not reuse the
-//! connection.
+//! In HTTP/1, the client must send the rest of the body before its next request on the connection. A small rest is read
+//! and discarded. Otherwise the response gets `Connection: close`, so that a client with a connection pool does not
+//! reuse the connection.
+//!
+//! 1. Before the handler runs, [`wrap_body`] makes a [`RequestBody`] for the handler and an [`UnreadBody`] to keep.
+//! 2. When the handler drops its `RequestBody`, what is left goes into a slot that the two share.
+//! 3. [`UnreadBody::rest`] takes it from there, and [`Rest::finish_request`] discards it or closes the connection.
+//!
+//! `RequestBody` also checks the body against any digests (checksums) that the client has sent in headers.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -23,12 +29,13 @@ use crate::problem::{Kind, Problem};
 use crate::request::digests::{Digests, is_digest};
 use crate::request::rare_headers::RareHeaders;
 
-/// Largest rest that is read before the response is sent, if it arrives within [`SMALL_MAX`].
-const SMALL_BYTES: u64 = 64 << 10;
-const SMALL_MAX: Duration = Duration::from_secs(1);
+/// Largest rest that is read before the response is sent, if it arrives within [`SMALL_REST_TIMEOUT`].
+const SMALL_REST_BYTES_MAX: u64 = 64 << 10;
+const SMALL_REST_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a larger rest is read after the response, so that the client sees the response.
-const LARGE_MAX: Duration = Duration::from_secs(2);
-const LARGE_BYTES: u64 = 64 << 20;
+const LARGE_REST_TIMEOUT: Duration = Duration::from_secs(2);
+/// How much of a larger rest is read at most.
+const LARGE_REST_BYTES_MAX: u64 = 64 << 20;
 
 /// Where [`RequestBody`] leaves the body when it is dropped.
 type BodySlot = Arc<Mutex<ReturnedBody>>;
@@ -44,35 +51,43 @@ struct ReturnedBody {
 /// A request's body, as a handler gets it. The rest goes back to [`UnreadBody`].
 pub(crate) struct RequestBody {
     body: Option<Incoming>,
-    /// `None` if the request has no body.
+    /// `None` if the request has no body, or uses HTTP/2.
     slot: Option<BodySlot>,
     was_read: bool,
     digests: Digests,
 }
 
+/// Receives what the handler leaves of a body.
 pub(crate) struct UnreadBody {
     slot: BodySlot,
+    /// Whether the client sends the body only after a `100 Continue`.
     waits_for_continue: bool,
 }
 
 /// Wraps the body for a handler. The second value is `None` if the request has no body, or if its rest does not delay
 /// the next request, as in HTTP/2.
 pub(crate) fn wrap_body(parts: &Parts, rare: RareHeaders, body: Incoming) -> (RequestBody, Option<UnreadBody>) {
-    let delays_others = parts.version != Version::HTTP_2 && !body.is_end_stream();
-    let slot = delays_others.then(BodySlot::default);
-    let unread = slot
-        .clone()
-        .map(|slot| UnreadBody { slot, waits_for_continue: rare.among(&parts.headers).contains_key(EXPECT) });
-    (RequestBody { body: Some(body), slot, was_read: false, digests: Digests::default() }, unread)
+    let delays_next_request = parts.version != Version::HTTP_2 && !body.is_end_stream();
+    let mut request_body = RequestBody { body: Some(body), slot: None, was_read: false, digests: Digests::default() };
+    if !delays_next_request {
+        return (request_body, None);
+    }
+
+    let slot = BodySlot::default();
+    request_body.slot = Some(slot.clone());
+    let waits_for_continue = rare.among(&parts.headers).contains_key(EXPECT);
+    (request_body, Some(UnreadBody { slot, waits_for_continue }))
 }
 
 impl RequestBody {
-    /// Lets the body fail at its end unless it has these digests. An empty one is checked now, because it is not read.
+    /// Makes reading fail at the end of the body unless the body matches these digests. An empty body is checked at
+    /// once, because it will not be read.
     pub(crate) fn expect_digests(&mut self, digests: Digests) -> Result<(), Problem> {
         self.digests = digests;
         self.check_at_end().map_err(|why| Problem::new(Kind::BadRequest, format!("the body is empty: {why}")))
     }
 
+    /// Checks the digests if the body has ended, and does nothing otherwise.
     fn check_at_end(&mut self) -> Result<(), BoxError> {
         if self.body.as_ref().is_some_and(|body| !body.is_end_stream()) {
             return Ok(());
@@ -88,21 +103,24 @@ impl Body for RequestBody {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         self.was_read = true;
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
+
         let frame = ready!(Pin::new(body).poll_frame(cx)).transpose()?;
         match &frame {
-            // A chunked body does not report that it has ended.
+            // `is_end_stream` stays false for a chunked body, so the end is recorded by dropping the body.
             None => self.body = None,
             Some(frame) if frame.trailers_ref().is_some_and(|trailers| trailers.keys().any(is_digest)) => {
                 return Poll::Ready(Some(Err("a digest must be in a header, not in a trailer".into())));
             }
             Some(frame) => self.digests.add(frame.data_ref().map_or(&[], |piece| piece)),
         }
+
         self.check_at_end()?;
         Poll::Ready(frame.map(Ok))
     }
 
     fn is_end_stream(&self) -> bool {
-        // In HTTP/2 the end can arrive between two reads. The digests are then checked by one more.
+        // In HTTP/2 the end can arrive between two reads. Reporting it only after the digests are checked makes the
+        // caller read once more.
         self.digests.is_empty() && self.body.as_ref().is_none_or(Body::is_end_stream)
     }
 
@@ -124,7 +142,8 @@ impl UnreadBody {
     pub(crate) fn rest(self) -> Option<Rest> {
         let ReturnedBody { body, was_read } = std::mem::take(&mut *self.slot.lock());
         let body = body.filter(|body| !body.is_end_stream())?;
-        Some(Rest { body, is_sent: was_read || !self.waits_for_continue })
+        let is_sent = was_read || !self.waits_for_continue;
+        Some(Rest { body, is_sent })
     }
 }
 
@@ -139,16 +158,20 @@ impl Rest {
     /// Prepares the connection for the next request, or adds `Connection: close` to the response.
     pub(crate) async fn finish_request<B>(self, response: &mut Response<B>) {
         let Self { mut body, is_sent } = self;
+
         // Nothing arrives soon from a client that waits for `100 Continue`, or that has timed out.
         let is_late = [StatusCode::REQUEST_TIMEOUT, StatusCode::GATEWAY_TIMEOUT].contains(&response.status());
         let is_coming = is_sent && !is_late;
-        let is_small = body.size_hint().lower() <= SMALL_BYTES;
-        if is_coming && is_small && read_to_end(&mut body, SMALL_BYTES, SMALL_MAX).await {
+
+        let is_small = body.size_hint().lower() <= SMALL_REST_BYTES_MAX;
+        if is_coming && is_small && read_to_end(&mut body, SMALL_REST_BYTES_MAX, SMALL_REST_TIMEOUT).await {
             return;
         }
+
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         if is_coming {
-            tokio::spawn(async move { read_to_end(&mut body, LARGE_BYTES, LARGE_MAX).await });
+            // Keep reading for a while, so that a client that is still sending sees the response.
+            tokio::spawn(async move { read_to_end(&mut body, LARGE_REST_BYTES_MAX, LARGE_REST_TIMEOUT).await });
         }
     }
 }
@@ -158,12 +181,14 @@ async fn read_to_end(body: &mut Incoming, bytes_max: u64, within: Duration) -> b
     let reading = async {
         let mut bytes = 0;
         while let Some(frame) = body.frame().await {
-            bytes += frame.ok()?.data_ref().map_or(0, Bytes::len) as u64;
+            let Ok(frame) = frame else { return false };
+            bytes += frame.data_ref().map_or(0, Bytes::len) as u64;
             if bytes > bytes_max {
-                return None;
+                return false;
             }
         }
-        Some(())
+        true
     };
-    client_timeout(within, reading).await.flatten().is_some()
+
+    client_timeout(within, reading).await.unwrap_or(false)
 }
