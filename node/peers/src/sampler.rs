@@ -1,4 +1,11 @@
-//! Collects the measurements for the [monitor](rondo_gossip::health), and sends its probes. Nothing is judged here.
+//! Connects the health [monitor](rondo_gossip::health) to the network and the disk.
+//!
+//! The monitor is a state machine without I/O that decides which peers have stalled and whether this node can write.
+//! The server regularly gives it a [`Sample`] from here, and carries out its actions through the [`Sampler`]. Nothing
+//! is decided in this file.
+//!
+//! A *probe* is a small operation that is sent only to measure a peer. A node's *pace* is the time that it currently
+//! takes for one kind of [`Work`]: to respond, or to sync its disk.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +32,7 @@ pub struct Sampler {
     peers: Arc<Peers>,
     /// The probes that have ended since the last sample.
     answers: Arc<Mutex<Vec<ProbeAnswer>>>,
-    /// The writes that were in progress at this time.
+    /// The local writes that were in progress at an earlier sample, and the time of that sample.
     writes: Option<(EarlierWrites, Now)>,
 }
 
@@ -41,7 +48,7 @@ impl Sampler {
         Limits::new(options.failover_delay_min, options.control_timeout_min)
     }
 
-    /// Takes a sample. It lacks what this crate does not know: the totals, the liveness of the members, and the echoes.
+    /// Takes a sample. The caller fills in what this crate does not know: `totals`, `not_up` and `echoes`.
     pub fn sample(&mut self) -> Sample {
         let now = self.network.now();
         let this = self.network.identity().node();
@@ -50,9 +57,9 @@ impl Sampler {
         // A seed may be this node's own address.
         let all = self.network.health().all();
         let others = all.iter().filter(|(node, _)| **node != this);
-        let peers = others.map(|(node, stats)| (*node, self.peer(*node, stats))).collect();
+        let peers = others.map(|(node, stats)| (*node, self.sample_peer(*node, stats))).collect();
 
-        let disk = self.disk(now);
+        let disk = self.sample_disk(now);
         Sample {
             this,
             now,
@@ -69,10 +76,11 @@ impl Sampler {
         }
     }
 
-    fn peer(&self, node: NodeId, stats: &PeerStats) -> PeerSample {
+    fn sample_peer(&self, node: NodeId, stats: &PeerStats) -> PeerSample {
         let traffic = Traffic::ALL
             .map(class_of)
             .map(|class| TrafficSample { waited: stats.lateness(class).unwrap_or_default(), p95: stats.p95(class) });
+
         let evidence = self.network.evidence(node);
         PeerSample {
             distance: stats.distance(),
@@ -86,7 +94,7 @@ impl Sampler {
         }
     }
 
-    fn disk(&mut self, now: Now) -> DiskSample {
+    fn sample_disk(&mut self, now: Now) -> DiskSample {
         let Some(store) = self.network.store.get().cloned() else { return DiskSample::default() };
         DiskSample {
             is_full: store.is_full(),
@@ -96,7 +104,8 @@ impl Sampler {
         }
     }
 
-    /// For how long a write has at least been in progress. This costs the writes nothing.
+    /// Returns a lower bound of the age of the oldest unfinished write. It checks whether the writes seen at an earlier
+    /// sample have finished, so the writes themselves need not record any times.
     fn write_age(&mut self, store: &Store, now: Now) -> Duration {
         if let Some((writes, since)) = self.writes
             && !store.are_done(writes)
@@ -105,22 +114,24 @@ impl Sampler {
         }
 
         let writes = store.earlier_writes();
-        self.writes = (!store.are_done(writes)).then_some((writes, now));
+        self.writes = if store.are_done(writes) { None } else { Some((writes, now)) };
         Duration::ZERO
     }
 
-    /// Sends a probe. Its answer is in a later sample.
+    /// Sends a probe. Its result is reported in a later sample.
     pub fn probe(&self, probe: Probe) {
         let stats = self.network.health().entry(probe.node);
         let answers = self.answers.clone();
+
         let reply = Box::new(move |result: Result<_, _>| {
             let is_full = match result {
                 Ok(ReplicaReply::Refused(Refusal::LowDisk)) => Some(true),
                 Ok(ReplicaReply::Merged) => Some(false),
                 _ => None,
             };
-            // The first probe also waits for its connection, which the pace leaves out.
-            let took = result.ok().and_then(|_| stats.latest_time(probe.work));
+
+            // The first probe also waits for its connection. The time recorded for the pace leaves that wait out.
+            let took = if result.is_ok() { stats.latest_time(probe.work) } else { None };
             answers.lock().push(ProbeAnswer { probe, took, is_full });
         });
 
@@ -128,7 +139,7 @@ impl Sampler {
         self.peers.send_probe(probe.node, probe.work, &key, reply);
     }
 
-    /// Sets what each batch and each answer tells the peers from now on.
+    /// Sets the flag in every batch and response that tells the peers whether this node's disk is stuck.
     pub fn announce_stuck(&self, is_stuck: bool) {
         self.network.is_stuck.store(is_stuck, Relaxed);
     }

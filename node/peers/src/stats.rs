@@ -1,4 +1,13 @@
-//! Statistics of each peer, for the metrics and the failure detector. All workers share them. Recording waits for no lock.
+//! Statistics of each peer, for the metrics and the failure detector. All workers share them.
+//!
+//! Connections record their batches and failures in the peer's [`PeerStats`], without waiting for a lock. Routing and
+//! the health monitor read the resulting [`Evidence`] on whether the peer is alive. [`Health`] holds the statistics of
+//! all peers.
+//!
+//! - A peer's *distance* is the network round trip to it, or zero if it is near. It extends the time limits.
+//! - A node's *pace* is the time that it currently takes for one kind of [`Work`]: to respond, or to sync its disk. If
+//!   all nodes have a slow pace, a slow response is no reason to suspect one of them.
+//! - A *stamp* is a time stored in an atomic integer: microseconds since the origin, plus one, so that 0 means never.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,21 +38,27 @@ pub struct Evidence {
     pub last_failure: Option<Now>,
     /// Age of the oldest unanswered batch.
     pub oldest_unanswered: Option<Duration>,
-    /// Whether a batch has been unanswered for longer than its traffic class allows, and than the pace of the other nodes explains.
+    /// Whether a batch has been unanswered for longer than its traffic class allows, and also for longer than the pace
+    /// of the other nodes explains.
     pub overdue: bool,
-    /// Whether that is a batch of reads, which waits for no sync.
+    /// Whether a batch of reads is overdue. Reads wait for no sync, so a slow disk does not explain this.
     pub reads_overdue: bool,
 }
 
 impl Evidence {
     /// Whether requests should avoid the peer: a batch is overdue, or the peer has failed and not answered since.
     pub fn suspect(&self) -> bool {
-        self.overdue || self.last_failure > self.last_success
+        self.overdue || self.has_failed_last()
     }
 
-    /// Whether the peer is suspect for more than a slow disk.
+    /// Whether the peer is suspect for a reason other than a slow disk.
     pub fn is_silent(&self) -> bool {
-        self.reads_overdue || self.last_failure > self.last_success
+        self.reads_overdue || self.has_failed_last()
+    }
+
+    /// `None` is less than any time, so a peer that has failed and has never responded counts too.
+    fn has_failed_last(&self) -> bool {
+        self.last_failure > self.last_success
     }
 }
 
@@ -87,7 +102,7 @@ struct ClassStats {
     latency_window: LatencyWindow,
 }
 
-/// Statistics of one peer. Times are microseconds since the origin, plus one; 0 means never.
+/// Statistics of one peer. The `last_…` fields are stamps.
 #[derive(Debug)]
 pub struct PeerStats {
     origin: Instant,
@@ -95,6 +110,7 @@ pub struct PeerStats {
     last_failure: AtomicU64,
     /// When the peer last connected to this node. A connection to it is worth an attempt then, but may still fail.
     last_greeting: AtomicU64,
+    /// Whether the peer's last message reported that its disk is stuck.
     says_it_is_stuck: AtomicBool,
     classes: [ClassStats; TrafficClass::ALL.len()],
     /// For each kind of [`Work`].
@@ -140,8 +156,10 @@ impl PeerStats {
         self.round_trips.distance()
     }
 
-    /// The current evidence on whether the peer is alive. `farthest` returns the greatest distance of all peers: a near one may
-    /// need far replicas for a forwarded write. `excused` returns how long a batch may take at the pace of the other nodes.
+    /// The current evidence on whether the peer is alive.
+    ///
+    /// `farthest` returns the greatest distance of all peers. `excused` returns how long a batch may take at the pace
+    /// of the other nodes. Both look at all peers, so they are called only for a batch that is already late.
     pub(crate) fn evidence(
         &self,
         options: &PeerOptions,
@@ -150,25 +168,30 @@ impl PeerStats {
     ) -> Evidence {
         let now = self.now();
         let mut evidence = Evidence {
-            last_success: time(self.last_success.load(Relaxed)),
-            last_failure: time(self.last_failure.load(Relaxed)),
+            last_success: from_stamp(self.last_success.load(Relaxed)),
+            last_failure: from_stamp(self.last_failure.load(Relaxed)),
             ..Evidence::default()
         };
+
         for class in TrafficClass::ALL {
             let Some(since) = self.waiting_since(class) else { continue };
             let age = now.saturating_sub(since);
             evidence.oldest_unanswered = evidence.oldest_unanswered.max(Some(age));
+
+            // For a forwarded write, even a near peer may have to wait for far replicas.
             let distance = || if class.is_forward() { farthest() } else { self.distance() };
-            let exceeds = |limit| age.checked_sub(limit).is_some_and(|excess| excess > distance() * OVERDUE_TRIPS);
+            let exceeds = |limit: Duration| age >= limit && age - limit > distance() * OVERDUE_TRIPS;
             let is_overdue = exceeds(options.class(class).suspect_after) && exceeds(excused(class));
+
             evidence.overdue |= is_overdue;
             evidence.reads_overdue |= is_overdue && class == TrafficClass::Read;
         }
         evidence
     }
 
+    /// When the oldest unanswered batch of a class was sent.
     fn waiting_since(&self, class: TrafficClass) -> Option<Now> {
-        time(self.classes[class as usize].waiting_since.load(Relaxed))
+        from_stamp(self.classes[class as usize].waiting_since.load(Relaxed))
     }
 
     /// By how much a batch that took this long was slower than the distance explains.
@@ -178,14 +201,21 @@ impl PeerStats {
 
     /// How long the oldest batch of a class has waited, beyond the distance.
     pub(super) fn lateness(&self, class: TrafficClass) -> Option<Duration> {
-        self.waiting_since(class).map(|since| self.beyond_distance(self.now().saturating_sub(since)))
+        let since = self.waiting_since(class)?;
+        let waited = self.now().saturating_sub(since);
+        Some(self.beyond_distance(waited))
     }
 
-    /// The time that the peer takes at present. An unanswered batch counts only if the peer has shown since that it is there.
-    /// Otherwise nodes that are cut off would excuse each other.
+    /// The time that the peer currently takes for this work, including the wait for a batch that is still unanswered.
     pub(super) fn pace(&self, work: Work) -> Option<Duration> {
-        let is_there = self.waiting_since(class_of(work)).is_some_and(|since| self.was_alive_since(since));
-        self.paces[work as usize].at(self.now()).max(self.lateness(class_of(work)).filter(|_| is_there))
+        let class = class_of(work);
+        let has_shown_life = self.waiting_since(class).is_some_and(|since| self.was_alive_since(since));
+        let measured = self.paces[work as usize].at(self.now());
+        let unanswered = self.lateness(class);
+
+        // An unanswered batch counts only if the peer has shown that it is alive since the batch was sent. Otherwise
+        // peers that are cut off would look merely slow, and each would excuse the silence of the others.
+        if has_shown_life { measured.max(unanswered) } else { measured }
     }
 
     /// The pace of the batches of writes that have been answered.
@@ -210,7 +240,8 @@ impl PeerStats {
         }
     }
 
-    /// Whether the caller is to send a probe, because no other batch measures this work.
+    /// Whether the caller should send a probe, which is an operation sent only to measure the pace. None is needed
+    /// while another batch measures this work, or if it was measured or probed lately.
     pub(super) fn claim_probe(&self, work: Work) -> bool {
         self.waiting_since(class_of(work)).is_none() && self.paces[work as usize].claim_probe(self.now())
     }
@@ -227,27 +258,30 @@ impl PeerStats {
 
     /// When the peer last answered, on any connection.
     pub(super) fn answered_at(&self) -> Now {
-        time(self.last_success.load(Relaxed)).unwrap_or_default()
+        from_stamp(self.last_success.load(Relaxed)).unwrap_or_default()
     }
 
     /// Whether the peer has answered on any connection, or connected to this node, after `since`.
     pub(super) fn was_alive_since(&self, since: Now) -> bool {
         let last = self.last_success.load(Relaxed).max(self.last_greeting.load(Relaxed));
-        time(last) > Some(since)
+        from_stamp(last) > Some(since)
     }
 
     pub(super) fn says_it_is_stuck(&self) -> bool {
         self.says_it_is_stuck.load(Relaxed)
     }
 
+    /// Records that the peer has completed a handshake on a connection to this node.
     pub(super) fn on_greeting(&self) {
         self.last_greeting.store(stamp(self.now()), Relaxed);
     }
 
+    /// Records that the peer has responded.
     pub(super) fn succeeded(&self) {
         self.last_success.store(stamp(self.now()), Relaxed);
     }
 
+    /// Records that a connection, handshake or batch has failed.
     pub(super) fn failed(&self) {
         self.last_failure.store(stamp(self.now()), Relaxed);
     }
@@ -269,10 +303,11 @@ impl PeerStats {
         class.sent_bytes.fetch_add(bytes as u64, Relaxed);
     }
 
-    /// `took` is the time since the first of the operations was queued.
+    /// Records the response to a batch. `took` is the time since the first of the operations was queued.
     pub(super) fn answered(&self, class: TrafficClass, ops: usize, bytes: usize, took: Duration) {
         let now = self.now();
         self.last_success.store(stamp(now), Relaxed);
+
         let class = &self.classes[class as usize];
         class.received_bytes.fetch_add(bytes as u64, Relaxed);
         class.latency.record(took);
@@ -304,12 +339,19 @@ fn stamp(at: Now) -> u64 {
     at.as_micros() as u64 + 1
 }
 
-fn time(stamp: u64) -> Option<Now> {
+fn from_stamp(stamp: u64) -> Option<Now> {
     stamp.checked_sub(1).map(Duration::from_micros)
 }
 
-/// A batch in flight, as evidence. All batches of a class share one cell with the oldest start. A batch clears the cell
-/// only if it holds its own start. While it waits, it asserts its start at every tick.
+/// Makes a batch count as unanswered in the peer's [`Evidence`], until this guard is dropped.
+///
+/// All batches of a class share one cell, `waiting_since`, which holds the start of the oldest one:
+///
+/// 1. Batch A is sent, and stores its start in the cell.
+/// 2. Batch B is sent. The cell keeps A's start, which is older.
+/// 3. A is answered, and clears the cell, although B is still waiting.
+///
+/// Each waiting batch therefore calls [`Self::refresh`] at every tick, which puts B's start into the cell.
 pub(super) struct InFlightBatch {
     peer: Arc<PeerStats>,
     class: TrafficClass,
@@ -323,10 +365,11 @@ impl InFlightBatch {
         waiting
     }
 
+    /// Stores this batch's start in the cell, unless the cell holds an older one.
     pub(super) fn refresh(&self) {
-        let older = |held: u64| (held == 0 || held > self.since).then_some(self.since);
+        let replace_if_oldest = |held: u64| if held == 0 || held > self.since { Some(self.since) } else { None };
         // An error means that the cell already holds an older batch.
-        let _ = self.cell().try_update(Relaxed, Relaxed, older);
+        let _ = self.cell().try_update(Relaxed, Relaxed, replace_if_oldest);
     }
 
     fn cell(&self) -> &AtomicU64 {
@@ -363,7 +406,8 @@ impl Health {
         self.peers.load().get(&node)?.read_p95()
     }
 
-    /// Called for every batch, so it writes to shared memory only if there is news.
+    /// Records whether a peer reports its disk as stuck. This is called for every batch, so it writes to shared memory
+    /// only if the flag has changed.
     pub(super) fn note_stuck(&self, node: NodeId, is_stuck: bool) {
         if let Some(peer) = self.peers.load().get(&node)
             && peer.says_it_is_stuck() != is_stuck
@@ -372,6 +416,7 @@ impl Health {
         }
     }
 
+    /// The greatest distance of any peer.
     pub(super) fn farthest(&self) -> Duration {
         self.peers.load().values().map(|peer| peer.distance()).max().unwrap_or_default()
     }
@@ -389,11 +434,14 @@ impl Health {
         });
     }
 
+    /// Returns a peer's statistics, and creates them if necessary.
     pub(super) fn entry(&self, node: NodeId) -> Arc<PeerStats> {
         loop {
             if let Some(entry) = self.get(node) {
                 return entry;
             }
+
+            // Another thread may insert its own entry first. The next iteration returns whichever is in the map.
             let fresh = Arc::new(PeerStats::new(self.origin));
             self.peers.rcu(|old| {
                 let mut new = BTreeMap::clone(old);

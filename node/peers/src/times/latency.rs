@@ -1,4 +1,7 @@
-//! Answer times of a traffic class. The delay before a hedged read depends on them.
+//! Tracks the 95th percentile of one peer's recent response times for one traffic class.
+//!
+//! Every answered batch adds a sample. The percentile sets the delay before a *hedged read*, which is a read sent to a
+//! further replica because the first one is late. It is cached, so reading it costs one atomic load.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -18,7 +21,7 @@ const SAMPLES_MIN: u32 = 20;
 pub(crate) struct Latency {
     buckets: [AtomicU32; BUCKETS],
     total: AtomicU32,
-    /// µs; 0: not known yet.
+    /// The cached percentile in µs, or 0 while there are too few samples.
     p95_us: AtomicU32,
 }
 
@@ -32,6 +35,7 @@ impl Latency {
     pub(crate) fn record(&self, round_trip: Duration) {
         self.buckets[bucket_of(round_trip)].fetch_add(1, Ordering::Relaxed);
         let total = self.total.fetch_add(1, Ordering::Relaxed);
+
         if total >= HALVE_AT {
             self.halve();
         }
@@ -44,10 +48,13 @@ impl Latency {
     /// The 95th percentile, at most `UPDATE_EVERY` samples old. `None` while there are too few samples.
     pub(crate) fn p95(&self) -> Option<Duration> {
         let micros = self.p95_us.load(Ordering::Relaxed);
-        (micros > 0).then(|| Duration::from_micros(micros.into()))
+        if micros == 0 {
+            return None;
+        }
+        Some(Duration::from_micros(micros.into()))
     }
 
-    /// Concurrent recordings may be lost, which is acceptable for samples.
+    /// Halves all counts, so that old samples fade. Concurrent recordings may be lost, which is acceptable here.
     fn halve(&self) {
         let mut total = 0;
         for bucket in &self.buckets {
@@ -58,15 +65,23 @@ impl Latency {
         self.total.store(total, Ordering::Relaxed);
     }
 
+    /// The upper bound of the bucket that contains a quantile (0 to 1). `None` with too few samples.
     fn quantile(&self, quantile: f64) -> Option<Duration> {
+        // Make the counts cumulative, so that the last one is the number of samples.
         let mut up_to = self.buckets.each_ref().map(|count| f64::from(count.load(Ordering::Relaxed)));
-        (1..BUCKETS).for_each(|bucket| up_to[bucket] += up_to[bucket - 1]);
+        for bucket in 1..BUCKETS {
+            up_to[bucket] += up_to[bucket - 1];
+        }
+
         let (bucket, _) = latency_window::quantile_place(&up_to, quantile)?;
-        (up_to[BUCKETS - 1] >= f64::from(SAMPLES_MIN)).then(|| upper_bound(bucket))
+        if up_to[BUCKETS - 1] < f64::from(SAMPLES_MIN) {
+            return None;
+        }
+        Some(upper_bound(bucket))
     }
 }
 
-/// A bucket is two bins of [`latency_window`], a quarter of a doubling.
+/// A bucket is two bins of [`latency_window`], so there are four buckets between a time and its double.
 fn bucket_of(round_trip: Duration) -> usize {
     latency_window::bin_of(round_trip) / 2
 }

@@ -1,4 +1,9 @@
-//! How long operations took in the last minutes. The estimate of staleness draws its samples from these times.
+//! A histogram of how long operations took in the last two to four minutes. The server's estimate of how stale a read
+//! can be draws its samples from these times.
+//!
+//! Threads record into a [`LatencyWindow`], and a reader takes a snapshot of it as [`Latencies`]. Time is divided into
+//! periods of two minutes, and only the current period and the previous one count. The bins are logarithmic: each
+//! *doubling*, such as 64 to 128 µs, is divided into eight bins of equal width.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
@@ -7,7 +12,7 @@ use rondo_coordinator::Now;
 
 /// Bins per doubling. A time is known to within an eighth of its value.
 const PER_DOUBLING: usize = 8;
-/// Covers times up to 16.8 s. Longer ones count as that.
+/// Covers times up to 16.8 s. Longer times count in the last bin.
 pub(super) const BINS: usize = 22 * PER_DOUBLING;
 /// Times are kept for one to two periods.
 const PERIOD: Duration = Duration::from_secs(120);
@@ -39,6 +44,7 @@ impl LatencyWindow {
     pub fn record(&self, now: Now, took: Duration, operations: u32) {
         let number = number_of(now);
         let period = &self.periods[number as usize % 2];
+
         if period.number.load(Relaxed) != number + 1 {
             period.begin(number);
         }
@@ -52,16 +58,22 @@ impl LatencyWindow {
 }
 
 impl Period {
-    /// Clears the place for a new period, on one thread only. Times recorded meanwhile may be lost: they are samples.
+    /// Reuses these bins for a new period. Of several threads that call this at once, only one clears them. Times that
+    /// are recorded meanwhile may be lost, which is acceptable for samples.
     fn begin(&self, number: u32) {
         let held = self.number.load(Relaxed);
-        let first = self.number.compare_exchange(held, number + 1, Relaxed, Relaxed).is_ok();
-        if held != number + 1 && first {
-            self.bins.iter().for_each(|bin| bin.store(0, Relaxed));
+        let has_swapped = self.number.compare_exchange(held, number + 1, Relaxed, Relaxed).is_ok();
+        let had_begun = held == number + 1;
+
+        if has_swapped && !had_begun {
+            for bin in &self.bins {
+                bin.store(0, Relaxed);
+            }
         }
     }
 }
 
+/// The number of the period that contains `now`, counted from 0.
 fn number_of(now: Now) -> u32 {
     (now.as_secs() / PERIOD.as_secs()) as u32
 }
@@ -69,11 +81,15 @@ fn number_of(now: Now) -> u32 {
 /// One bin per µs below 8 µs, then eight bins of equal width per doubling.
 pub(super) fn bin_of(took: Duration) -> usize {
     let micros = took.as_micros().min(u128::from(u32::MAX)) as usize;
-    let doubling = micros.checked_ilog2().unwrap_or(0).saturating_sub(3) as usize;
-    ((micros >> doubling) + doubling * PER_DOUBLING).min(BINS - 1)
+
+    // Shifting by `doubling` keeps the four highest bits, which gives 8 to 15 for any time of at least 8 µs. For
+    // example, 100 µs is shifted by 3 to 12, and falls into bin 12 + 3 * 8 = 36, which covers 96 to 103 µs.
+    let doubling = micros.checked_ilog2().unwrap_or(0).saturating_sub(PER_DOUBLING.ilog2()) as usize;
+    let bin = (micros >> doubling) + doubling * PER_DOUBLING;
+    bin.min(BINS - 1)
 }
 
-/// Lower end of a bin, µs.
+/// The lower end of a bin, in µs. This is the inverse of [`bin_of`].
 pub(super) fn begin_us(bin: usize) -> f64 {
     let doubling = (bin / PER_DOUBLING).saturating_sub(1);
     ((bin - doubling * PER_DOUBLING) << doubling) as f64
@@ -93,14 +109,24 @@ impl Latencies {
     }
 
     /// The times of all these histograms together.
-    pub fn of<'a>(recents: impl IntoIterator<Item = &'a LatencyWindow>, now: Now) -> Self {
+    pub fn of<'a>(windows: impl IntoIterator<Item = &'a LatencyWindow>, now: Now) -> Self {
+        // A period stores its number plus one.
         let current = number_of(now) + 1;
+        let current_and_previous = current - 1..=current;
+
         let mut up_to = Self::none().up_to;
-        let is_recent = |period: &&Period| (current - 1..=current).contains(&period.number.load(Relaxed));
-        for period in recents.into_iter().flat_map(|recent| &recent.periods).filter(is_recent) {
-            up_to.iter_mut().zip(&period.bins).for_each(|(count, bin)| *count += f64::from(bin.load(Relaxed)));
+        for period in windows.into_iter().flat_map(|window| &window.periods) {
+            if !current_and_previous.contains(&period.number.load(Relaxed)) {
+                continue;
+            }
+            for (count, bin) in up_to.iter_mut().zip(&period.bins) {
+                *count += f64::from(bin.load(Relaxed));
+            }
         }
-        (1..BINS).for_each(|bin| up_to[bin] += up_to[bin - 1]);
+
+        for bin in 1..BINS {
+            up_to[bin] += up_to[bin - 1];
+        }
         Self { up_to }
     }
 
@@ -112,17 +138,26 @@ impl Latencies {
     /// The time that this share (0 to 1) of the operations did not exceed, ms. 0 if there are no operations.
     pub fn quantile_ms(&self, share: f64) -> f64 {
         let Some((bin, part)) = quantile_place(&self.up_to, share) else { return 0.0 };
-        (begin_us(bin) + (begin_us(bin + 1) - begin_us(bin)) * part) / 1e3
+
+        let width_us = begin_us(bin + 1) - begin_us(bin);
+        let quantile_us = begin_us(bin) + width_us * part;
+        quantile_us / 1e3
     }
 }
 
-/// The class of a cumulative histogram that has a quantile, and the part of that class (0 to 1) below it. `None` if the
-/// class is empty.
+/// Finds a quantile in a cumulative histogram. Returns the index of the bin that contains the quantile, and the
+/// fraction (0 to 1) of that bin's samples that lie below it. `None` if that bin is empty.
 pub fn quantile_place(up_to: &[f64], share: f64) -> Option<(usize, f64)> {
     let rank = share * up_to.last()?;
-    let class = up_to.partition_point(|&count| count < rank).min(up_to.len() - 1);
-    let before = class.checked_sub(1).map_or(0.0, |before| up_to[before]);
-    (up_to[class] > before).then(|| (class, (rank - before) / (up_to[class] - before)))
+    let bin = up_to.partition_point(|&count| count < rank).min(up_to.len() - 1);
+    let before = if bin == 0 { 0.0 } else { up_to[bin - 1] };
+
+    if up_to[bin] > before {
+        let fraction = (rank - before) / (up_to[bin] - before);
+        Some((bin, fraction))
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]

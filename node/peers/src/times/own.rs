@@ -1,4 +1,8 @@
-//! Records the pauses of this process, and the times of its syncs.
+//! Measures how slow this node itself is: the pauses of its process, and the time that its disk takes to sync.
+//!
+//! A *pause* is a time in which the process did not run, which shows as a late call of [`OwnTimes::note_running`]. A
+//! node's *pace* is the time that it currently takes for one kind of [`Work`]. The health monitor and the time limits
+//! for peers use this node's own pace, so that a node that is slow itself does not suspect its peers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +37,7 @@ impl OwnTimes {
         self.pauses.lock().note_running(self.origin.elapsed());
     }
 
-    /// See [`Pauses::total`].
+    /// The total time for which the process has been paused. See [`Pauses::total`].
     pub fn total_pause(&self) -> Duration {
         self.pauses.lock().total(self.origin.elapsed())
     }
@@ -55,10 +59,13 @@ impl OwnTimes {
     /// For how long the measured sync has been in progress. Zero if there is none.
     pub(crate) fn sync_age(&self) -> Duration {
         let since = *self.syncing_since.lock();
-        since.map_or(Duration::ZERO, |since| self.origin.elapsed().saturating_sub(since))
+        match since {
+            Some(since) => self.origin.elapsed().saturating_sub(since),
+            None => Duration::ZERO,
+        }
     }
 
-    /// Measures a sync, unless that was done lately.
+    /// Starts a sync in order to time it, unless one is being timed or was timed lately.
     pub(crate) fn measure_sync(self: &Arc<Self>, store: &Store) {
         let began = self.origin.elapsed();
         {
@@ -70,12 +77,13 @@ impl OwnTimes {
         }
 
         let this = self.clone();
-        let synced = Box::new(move |_| {
+        let on_synced = Box::new(move |_| {
             let now = this.origin.elapsed();
             this.syncs.note(now.saturating_sub(began), now);
             *this.syncing_since.lock() = None;
         });
-        if store.sync(synced).is_err() {
+
+        if store.sync(on_synced).is_err() {
             *self.syncing_since.lock() = None;
         }
     }

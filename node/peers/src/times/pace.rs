@@ -1,7 +1,8 @@
-//! Records the [pace](rondo_coordinator::pace) of a node for one kind of work.
+//! Shares a node's [`Pace`] between threads. The pace is the time that the node currently takes for one kind of
+//! [`Work`]: to respond, or to sync its disk.
 //!
-//! The batches of reads and of writes provide the samples of a peer. Probes add some only while a request is late, so a cluster that
-//! is quick or idle pays nothing.
+//! A peer's samples come from ordinary batches of reads and of writes. A *probe* is an operation sent only to get a
+//! sample. Probes add samples only while a request is late, so a cluster that is quick or idle pays nothing for them.
 
 use std::time::Duration;
 
@@ -25,11 +26,12 @@ pub(crate) fn class_of(work: Work) -> TrafficClass {
 
 /// A [`Pace`] that all threads share.
 #[derive(Debug, Default)]
-pub(crate) struct SharedPace(Mutex<Probed>);
+pub(crate) struct SharedPace(Mutex<ProbedPace>);
 
 #[derive(Debug, Default)]
-struct Probed {
+struct ProbedPace {
     pace: Pace,
+    /// When a probe was last claimed.
     probed_at: Option<Now>,
 }
 
@@ -56,7 +58,8 @@ impl SharedPace {
         self.0.lock().pace.latest()
     }
 
-    /// Whether the caller is to send a probe.
+    /// Whether the caller should send a probe, because there has been no sample or probe for [`PROBE_INTERVAL`]. If so,
+    /// the probe counts as sent, and other callers get false.
     pub(crate) fn claim_probe(&self, now: Now) -> bool {
         let mut probed = self.0.lock();
         let last = probed.probed_at.max(probed.pace.latest_at());

@@ -1,4 +1,9 @@
-//! The round trips to a peer, and the distance that follows from them (docs/decisions/0082-distance.md).
+//! Measures the round trips to a peer, and derives two values that extend its time limits
+//! (docs/decisions/0082-distance.md).
+//!
+//! - The *distance* is the shortest recent round trip, or zero if the peer is near. It reflects where the peer is.
+//! - The *delay* is how much longer than the distance the last round trip took. It reflects a congested link or a busy
+//!   peer.
 //!
 //! Handshakes and gossip provide the samples. Neither waits for a disk, and both happen in a cluster without clients.
 
@@ -17,20 +22,29 @@ const FAR_MIN: Duration = Duration::from_millis(20);
 const DISTANCE_MAX: Duration = Duration::from_millis(400);
 /// An answer that takes this much longer than the distance has waited in a queue.
 pub(crate) const DELAY_MIN: Duration = Duration::from_millis(200);
-/// A longer delay counts as this one.
+/// Longer delays are capped at this value.
 const DELAY_MAX: Duration = Duration::from_secs(4);
 /// How long a delay counts without a further answer. The peer may have died since.
 const DELAY_LASTS: Duration = Duration::from_secs(15);
-/// The round trips by which the time limit of a request to a far peer grows. TCP needs that many for 4 MiB after a pause.
+/// The round trips by which the time limit of a request to a far peer grows. After a pause, TCP's slow start needs that
+/// many to send 4 MiB.
 const SLOW_START_TRIPS: u32 = 10;
+
+/// A response that took at least [`DELAY_MIN`] longer than the distance.
+#[derive(Clone, Copy, Debug)]
+struct LateResponse {
+    delay: Duration,
+    arrived: Instant,
+}
 
 /// The last round trips to one peer.
 #[derive(Debug, Default)]
 pub struct RoundTrips {
+    /// The samples, newest first.
     kept: Mutex<VecDeque<Duration>>,
     distance_ms: AtomicU64,
-    /// If the last answer was late: by how much, and when it came.
-    delay: Mutex<Option<(Duration, Instant)>>,
+    /// The last response, if it was late.
+    late: Mutex<Option<LateResponse>>,
 }
 
 impl RoundTrips {
@@ -39,22 +53,30 @@ impl RoundTrips {
         let mut kept = self.kept.lock();
         kept.truncate(KEPT_MAX - 1);
         kept.push_front(took);
-        let (shortest, before) = (kept.iter().copied().fold(DISTANCE_MAX, Duration::min), self.distance());
-        // Each change makes a new view, so jitter must cause none.
+
+        // Each change of a distance makes the node build a new view of the ring, so jitter of up to an eighth is
+        // ignored.
+        let shortest = kept.iter().copied().fold(DISTANCE_MAX, Duration::min);
+        let before = self.distance();
         if shortest.abs_diff(before) > before / 8 {
-            self.distance_ms.store(if shortest < FAR_MIN { 0 } else { shortest.as_millis() as u64 }, Relaxed);
+            let distance_ms = if shortest < FAR_MIN { 0 } else { shortest.as_millis() as u64 };
+            self.distance_ms.store(distance_ms, Relaxed);
         }
+
         let delay = took.saturating_sub(self.distance()).min(DELAY_MAX);
-        *self.delay.lock() = (delay >= DELAY_MIN).then(|| (delay, Instant::now()));
+        let late = if delay >= DELAY_MIN { Some(LateResponse { delay, arrived: Instant::now() }) } else { None };
+        *self.late.lock() = late;
     }
 
     /// How much longer than the distance the last answer took. Zero unless the link is crowded, or the peer very busy.
     pub(crate) fn delay(&self) -> Duration {
-        let recent = self.delay.lock().filter(|(_, at)| at.elapsed() < DELAY_LASTS);
-        recent.map_or(Duration::ZERO, |(delay, _)| delay)
+        match *self.late.lock() {
+            Some(late) if late.arrived.elapsed() < DELAY_LASTS => late.delay,
+            _ => Duration::ZERO,
+        }
     }
 
-    /// What a request gets beyond its usual time limit, before its connection is given up.
+    /// The extra time that a request gets beyond its usual time limit, before its connection is given up.
     pub(crate) fn allowance(&self) -> Duration {
         self.distance() * SLOW_START_TRIPS + 2 * self.delay()
     }
