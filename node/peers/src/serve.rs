@@ -1,4 +1,7 @@
-//! The server side: accepts, limits and closes connections.
+//! The server side of the peer port: limits accepted connections, runs TLS and HTTP on them, and closes them.
+//!
+//! The node calls [`PeerServer::serve_connection`] for each connection that it accepts. A [`Session`] runs the
+//! handshake and routes the requests, and passes those of authenticated peers to the server's [`PeerHandler`].
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -23,21 +26,23 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::client::Network;
 use super::options::ServerOptions;
 use super::session::Session;
-use super::tls::Beginning;
+use super::tls::FirstBytes;
 
-/// Maximum size of a request's head. Those of peers have about a hundred bytes.
+/// Maximum size of a request's head. A peer sends about a hundred bytes.
 const HEAD_BYTES_MAX: usize = 1 << 10;
+/// Maximum number of headers in a request.
+const HEADERS_MAX: usize = 16;
 /// Maximum size of the read buffer. It grows to this only for a peer that sends that much.
 const READ_BUFFER_BYTES_MAX: usize = 256 << 10;
 
 /// What the transport knows of a received operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Arrival {
-    /// The epoch that its sender planned it with.
+    /// The epoch of the layout from which the sender chose the replicas for this operation.
     pub planned: Epoch,
     /// Time that remained until its deadline when it left the sender's queue.
     pub remaining: Duration,
-    /// Upper bound of the time since then.
+    /// Upper bound of the time since it left the sender's queue.
     pub travelled: Duration,
     /// Trace of the client's request that it belongs to, if there is one.
     pub trace: Option<Arc<Trace>>,
@@ -52,8 +57,8 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// Answers a control message. Both have at most `CONTROL_BYTES_MAX` bytes.
     fn control(&self, from: NodeId, from_addr: SocketAddr, body: Bytes) -> Pin<Box<dyn Future<Output = Bytes> + Send>>;
 
-    /// Whether the sender of a control message that has been unanswered for this time should keep waiting. Such an answer depends on
-    /// other transfers, which have their own time limits.
+    /// Whether the sender should keep waiting for a control message that has had no response for `waited`. This is for
+    /// responses that depend on other transfers, which have their own time limits.
     fn is_at_work(&self, message: &[u8], waited: Duration) -> bool {
         let _ = (message, waited);
         false
@@ -65,7 +70,7 @@ pub trait PeerHandler: Send + Sync + 'static {
     }
 }
 
-/// A connection can move to another worker. Its requests then go to the handler of that one.
+/// A connection can move to another worker. Its requests then go to that worker's handler.
 impl<H: PeerHandler> PeerHandler for PerWorker<H> {
     fn replica(&self, from: NodeId, request: ReplicaRequest, arrival: Arrival, reply: ReplyTo) {
         self.here().replica(from, request, arrival, reply);
@@ -88,7 +93,9 @@ impl<H: PeerHandler> PeerHandler for PerWorker<H> {
 pub struct PeerServer {
     pub(super) network: Arc<Network>,
     pub(super) handler: Arc<dyn PeerHandler>,
+    /// One permit for each open connection.
     connections: Arc<Semaphore>,
+    /// One permit for each connection that has not completed its handshake.
     pub(super) handshakes: Arc<Semaphore>,
     turned_away: AtomicU64,
 }
@@ -123,52 +130,67 @@ impl PeerServer {
     /// Serves one connection until it ends, is idle for too long, or does not prove the secret in time. When `drain`
     /// becomes true, it ends after the current request.
     pub async fn serve_connection(self: Arc<Self>, stream: TcpStream, drain: watch::Receiver<bool>) {
-        let permits =
-            (Arc::clone(&self.connections).try_acquire_owned(), Arc::clone(&self.handshakes).try_acquire_owned());
+        let connection_permit = Arc::clone(&self.connections).try_acquire_owned();
+        let handshake_permit = Arc::clone(&self.handshakes).try_acquire_owned();
+        let permits = (connection_permit, handshake_permit);
         let (Ok(_connection), Ok(handshake)) = permits else {
             self.turned_away.fetch_add(1, Ordering::Relaxed);
             return;
         };
+
         let Ok(from_addr) = stream.peer_addr() else { return };
         if stream.set_nodelay(true).is_err() {
             return;
         }
+
         let mut stream = MovingStream::new(stream);
         let mut session = Session::new(Arc::clone(&self), from_addr, handshake);
         let Some(tls) = self.network.identity().tls() else { return serve(stream, session, drain).await };
+
+        // Waiting for the first byte and the TLS key exchange share one time limit.
         let limit = session.next_check();
-        match timeout_at(limit, Beginning::of(&mut stream)).await {
-            Ok(Ok(Beginning::Tls)) => {}
-            // The session decides whether it serves a node without TLS. If not, the node gets a refusal that it can read.
-            Ok(Ok(Beginning::Plain)) => return serve(stream, session, drain).await,
-            Ok(Ok(Beginning::Abandoned) | Err(_)) | Err(_) => return,
+        match timeout_at(limit, FirstBytes::peek(&mut stream)).await {
+            Ok(Ok(FirstBytes::Tls)) => {}
+            // The session decides whether it serves a node without TLS. If not, the node gets a refusal that it can
+            // read.
+            Ok(Ok(FirstBytes::Plain)) => return serve(stream, session, drain).await,
+            Ok(Ok(FirstBytes::Abandoned)) => return,
+            // The connection has failed, or nothing has arrived in time.
+            Ok(Err(_)) | Err(_) => return,
         }
+
         match timeout_at(limit, tls.accept(stream)).await {
             Ok(Ok((stream, exporter))) => {
                 session.on_tls(exporter);
                 serve(stream, session, drain).await;
             }
             Ok(Err(error)) => session.on_tls_error(&error),
-            Err(_) => {}
+            Err(_timed_out) => {}
         }
     }
 }
 
+/// Serves HTTP requests until the connection ends or the session exceeds a time limit.
 async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin + 'static,
     session: Session,
     mut drain: watch::Receiver<bool>,
 ) {
-    let stream = session.interim.on(session.progress.of(stream));
+    // The first wrapper notes when bytes move. The second adds interim responses to what hyper writes.
+    let stream = session.progress.of(stream);
+    let stream = session.interim.on(stream);
+
     let session = Arc::new(session);
     let service = service_fn(|request| {
         let session = Arc::clone(&session);
         async move { Ok::<_, Infallible>(session.answer(request).await) }
     });
+
     let mut builder = http1::Builder::new();
-    builder.auto_date_header(false).writev(true).max_headers(16).max_header_size(HEAD_BYTES_MAX);
+    builder.auto_date_header(false).writev(true).max_headers(HEADERS_MAX).max_header_size(HEAD_BYTES_MAX);
     builder.max_buf_size(READ_BUFFER_BYTES_MAX);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+
     let mut draining = false;
     loop {
         tokio::select! {
@@ -178,7 +200,9 @@ async fn serve(
             _ = drain.wait_for(|&draining| draining), if !draining => {
                 draining = true;
                 session.drain();
-                // Otherwise the last part of the answer closes the connection.
+
+                // If the peer has yet to fetch the rest of a batch's results, the connection must stay open. The
+                // response with the last results closes it.
                 if !session.owes_results() {
                     connection.as_mut().graceful_shutdown();
                 }

@@ -1,4 +1,11 @@
-//! An accepted connection: the progress of its handshake, and which requests it may send.
+//! The state of one accepted connection: the progress of its handshake, its time limits, and the requests it may send.
+//!
+//! `serve.rs` creates a [`Session`] for each connection, and calls [`Session::answer`] for one request at a time. The
+//! first two requests must be the hello and the proof of the handshake, in which the peer shows that it knows the
+//! cluster's secret (P3). After that, the connection carries either batches of replica operations (`operations.rs`) or
+//! control messages, as its hello declared. Any request that is denied closes the connection.
+//!
+//! An *interim response* is a `102 Processing`, which tells the sender that a slow request is making progress.
 
 mod batch_reply;
 mod interim;
@@ -35,17 +42,21 @@ type HttpAnswer = Response<Full<Bytes>>;
 
 /// The time between two interim responses while a request arrives. Its sender waits for at least two seconds.
 const ARRIVING_INTERVAL: Duration = Duration::from_millis(250);
-/// The same while the handler is at work on a control message.
+/// The time between two interim responses while the handler works on a control message.
 const WORKING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Progress of the handshake.
+/// Progress of the handshake. The permit counts this connection against the limit on unfinished handshakes.
 enum Phase {
+    /// Waiting for the hello.
     New(OwnedSemaphorePermit),
+    /// Waiting for the proof.
     Challenged {
         permit: OwnedSemaphorePermit,
         hello: Hello,
-        sent: Bytes,
+        /// The hello as it was received. The proofs cover these bytes and those of `challenge`.
+        hello_bytes: Bytes,
         challenge: Bytes,
+        /// The agreed version of the batches.
         wire: u8,
     },
     Proved(ProvedPeer),
@@ -85,17 +96,20 @@ impl From<BatchError> for Denied {
 pub(super) struct Session {
     server: Arc<PeerServer>,
     from_addr: SocketAddr,
-    /// `None` without TLS.
+    /// Keying material that binds the proofs to this TLS connection. `None` without TLS.
     exporter: Option<Exporter>,
     phase: Mutex<Phase>,
     began: Instant,
+    /// Whether the handshake is complete.
     proved: AtomicBool,
+    /// Whether a request is being handled.
     busy: AtomicBool,
     /// Time at which the last request was answered, in µs after `began`.
     answered_us: AtomicU64,
     /// The batch that has been answered only in part.
     open_batch: Mutex<Option<OpenBatch>>,
     is_draining: AtomicBool,
+    /// When bytes last moved on the connection.
     pub(super) progress: Progress,
     pub(super) interim: Interim,
 }
@@ -124,32 +138,35 @@ impl Session {
         self.note_answered();
     }
 
-    /// When to call `is_overdue` again. This is often enough to see every change of the limit.
+    /// When to call `is_overdue` again. This is often enough to see every change of the deadline.
     pub(super) fn next_check(&self) -> Instant {
-        let soon = Instant::now() + self.server.options().idle_timeout;
-        self.limit().map_or(soon, |limit| limit.min(soon))
+        let latest = Instant::now() + self.server.options().idle_timeout;
+        match self.deadline() {
+            Some(deadline) => deadline.min(latest),
+            None => latest,
+        }
     }
 
     /// Whether a step of the handshake or the idle time has taken too long.
     pub(super) fn is_overdue(&self, now: Instant) -> bool {
-        self.limit().is_some_and(|limit| limit <= now)
+        self.deadline().is_some_and(|deadline| deadline <= now)
     }
 
     /// When the connection must be closed. `None` while a request is being answered.
-    fn limit(&self) -> Option<Instant> {
+    fn deadline(&self) -> Option<Instant> {
         let options = self.server.options();
         if !self.proved.load(Ordering::Relaxed) {
-            return Some(self.answered() + options.handshake_timeout);
+            return Some(self.last_response_at() + options.handshake_timeout);
         }
         if self.busy.load(Ordering::Relaxed) {
             return None;
         }
 
-        // A large answer may still be on its way.
-        Some(self.answered().max(self.progress.last()) + options.idle_timeout)
+        // A large response may still be on its way, so the connection is idle only once its bytes stop moving.
+        Some(self.last_response_at().max(self.progress.last()) + options.idle_timeout)
     }
 
-    fn answered(&self) -> Instant {
+    fn last_response_at(&self) -> Instant {
         self.began + Duration::from_micros(self.answered_us.load(Ordering::Relaxed))
     }
 
@@ -157,13 +174,16 @@ impl Session {
         self.answered_us.store(self.began.elapsed().as_micros() as u64, Ordering::Relaxed);
     }
 
-    /// Upper bound of the transit time of the current request. The sender was silent for `idle` after it had read the
-    /// last answer, which it cannot have read before this node sent it. The excess is the transit time of that answer.
+    /// Upper bound of the transit time of the current request, found without comparing two nodes' clocks.
+    ///
+    /// The sender reports that it was `idle` between reading the last response and sending this request. If this node
+    /// sent that response 50 ms ago and the sender was idle for 48 ms, the response and this request together
+    /// travelled for 2 ms.
     fn travelled(&self, idle: Duration) -> Duration {
-        self.answered().elapsed().saturating_sub(idle)
+        self.last_response_at().elapsed().saturating_sub(idle)
     }
 
-    /// Makes the next complete answer the last one.
+    /// Makes the next complete response the last one.
     pub(super) fn drain(&self) {
         self.is_draining.store(true, Ordering::Relaxed);
     }
@@ -172,21 +192,23 @@ impl Session {
         self.is_draining.load(Ordering::Relaxed) || self.server.network.is_shutting_down.load(Ordering::Relaxed)
     }
 
-    /// Whether the peer has yet to ask for the rest of an answer.
+    /// Whether the peer has yet to ask for the rest of a batch's results.
     pub(super) fn owes_results(&self) -> bool {
         self.open_batch.lock().is_some()
     }
 
+    /// Handles one HTTP request.
     pub(super) async fn answer(&self, request: Request<Incoming>) -> HttpAnswer {
         let (head, body) = request.into_parts();
         let mut answer = self.respond(&head.method, head.uri.path(), |max| self.read(body, max)).await;
+
         if self.is_ending() && !self.owes_results() {
             answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         answer.map(Full::new)
     }
 
-    /// `read` reads a body of at most that many bytes.
+    /// Handles one request, real or simulated. `read` is given a size limit in bytes, and reads the request body.
     pub(super) async fn respond<F>(&self, method: &Method, path: &str, read: impl FnOnce(usize) -> F) -> Response<Bytes>
     where
         F: Future<Output = Result<Bytes, Denied>>,
@@ -195,7 +217,11 @@ impl Session {
         let answer = self.route(method, path, read).await;
         self.note_answered();
         self.busy.store(false, Ordering::Relaxed);
-        answer.map_or_else(|denied| self.deny(denied), Response::new)
+
+        match answer {
+            Ok(body) => Response::new(body),
+            Err(denied) => self.deny(denied),
+        }
     }
 
     async fn route<F>(&self, method: &Method, path: &str, read: impl FnOnce(usize) -> F) -> Result<Bytes, Denied>
@@ -205,19 +231,21 @@ impl Session {
         if method != Method::POST {
             return Err(Denied::Status(StatusCode::METHOD_NOT_ALLOWED));
         }
+
         match path {
             ROUTE_HELLO => self.hello(read(MESSAGE_BYTES_MAX).await?),
             ROUTE_PROOF => self.proof(&read(MESSAGE_BYTES_MAX).await?),
             ROUTE_OPS => {
-                let peer = self.peer(Purpose::Operations)?;
-                self.operations(peer, read(self.server.options().batch_bytes_max).await?).await
+                let peer = self.authorised_peer(Purpose::Operations)?;
+                let body = read(self.server.options().batch_bytes_max).await?;
+                self.operations(peer, body).await
             }
             ROUTE_REST => {
-                let peer = self.peer(Purpose::Operations)?;
+                let peer = self.authorised_peer(Purpose::Operations)?;
                 self.rest_of_batch(peer).await
             }
             ROUTE_CONTROL => {
-                let peer = self.peer(Purpose::Control)?;
+                let peer = self.authorised_peer(Purpose::Control)?;
                 let body = read(CONTROL_BYTES_MAX).await?;
                 Ok(self.control(peer, body).await)
             }
@@ -225,6 +253,7 @@ impl Session {
         }
     }
 
+    /// Waits for the response to a control message, and sends interim responses while the handler is working on it.
     async fn control(&self, peer: ProvedPeer, message: Bytes) -> Bytes {
         let handler = &self.server.handler;
         let began = Instant::now();
@@ -240,6 +269,7 @@ impl Session {
         }
     }
 
+    /// Reads a request body of at most `max` bytes, and sends interim responses while it arrives.
     async fn read(&self, body: Incoming, max: usize) -> Result<Bytes, Denied> {
         let mut reported = Instant::now();
         let report = || {
@@ -258,61 +288,75 @@ impl Session {
         })
     }
 
+    /// Handles the first request of the handshake, and returns the challenge.
     fn hello(&self, received: Bytes) -> Result<Bytes, Denied> {
+        // A hello is only allowed as the first request. Every early return below leaves the phase at `Refused`.
         let mut phase = self.phase.lock();
-        // A hello is only allowed as the first request of a connection.
         let Phase::New(permit) = std::mem::replace(&mut *phase, Phase::Refused) else {
             return Err(Refused { cause: Cause::Malformed, node: None }.into());
         };
         let hello = Hello::decode(&mut received.clone()).map_err(|cause| Refused { cause, node: None })?;
+
         let identity = self.server.network.identity();
-        if self.exporter.is_none() && identity.tls().is_some_and(|tls| !tls.is_optional) {
+        let requires_tls = identity.tls().is_some_and(|tls| !tls.is_optional);
+        if requires_tls && self.exporter.is_none() {
             return Err(Refused { cause: Cause::Tls, node: Some(hello.node) }.into());
         }
+
         let answer = hello.answer(identity, self.server.network.nonce())?;
-        let (challenge, wire) = (answer.encode(), answer.wire);
-        *phase = Phase::Challenged { permit, hello, sent: received, challenge: challenge.clone(), wire };
+        let challenge = answer.encode();
+        let wire = answer.wire;
+        *phase = Phase::Challenged { permit, hello, hello_bytes: received, challenge: challenge.clone(), wire };
         Ok(challenge)
     }
 
+    /// Handles the second request of the handshake: verifies the peer's proof, and returns this node's own.
     fn proof(&self, received: &[u8]) -> Result<Bytes, Denied> {
         let mut phase = self.phase.lock();
-        let Phase::Challenged { permit, hello, sent, challenge, wire } = std::mem::replace(&mut *phase, Phase::Refused)
+        let Phase::Challenged { permit, hello, hello_bytes, challenge, wire } =
+            std::mem::replace(&mut *phase, Phase::Refused)
         else {
             return Err(Refused { cause: Cause::Malformed, node: None }.into());
         };
+
         let network = &self.server.network;
-        let (secrets, exporter) = (network.identity().secrets(), self.exporter);
-        let transcript = Transcript { hello: &sent, challenge: &challenge, exporter };
+        let secrets = network.identity().secrets();
+        let transcript = Transcript { hello: &hello_bytes, challenge: &challenge, exporter: self.exporter };
         let Some(secret) = transcript.proved(&secrets, End::Connecting, received) else {
             return Err(Refused { cause: Cause::Secret, node: Some(hello.node) }.into());
         };
+
         *phase = Phase::Proved(ProvedPeer { node: hello.node, cluster: hello.cluster, purpose: hello.purpose, wire });
         drop(phase);
         drop(permit);
         self.note_answered();
         self.proved.store(true, Ordering::Relaxed);
+
         network.refusals().forget(&self.subject(Some(hello.node)), hello.expects);
         network.health().entry(hello.node).on_greeting();
+
         Ok(transcript.proofs(std::slice::from_ref(secret), End::Accepting))
     }
 
-    /// Returns the peer if it may send requests of this kind. This node may have joined a cluster since the handshake.
-    fn peer(&self, purpose: Purpose) -> Result<ProvedPeer, Denied> {
+    /// Returns the peer if it may send requests of this kind.
+    fn authorised_peer(&self, purpose: Purpose) -> Result<ProvedPeer, Denied> {
         let Phase::Proved(peer) = *self.phase.lock() else {
             return Err(Refused { cause: Cause::Malformed, node: None }.into());
         };
-        let refused = |cause| Refused { cause, node: Some(peer.node) };
         if peer.purpose != purpose {
             return Err(Denied::Status(StatusCode::FORBIDDEN));
         }
+
+        // The clusters are compared again, because this node may have joined one since the handshake.
         match (peer.cluster, self.server.network.identity().cluster()) {
-            (Some(theirs), Some(ours)) if theirs != ours => Err(refused(Cause::OtherCluster).into()),
+            (Some(theirs), Some(ours)) if theirs != ours => {
+                Err(Refused { cause: Cause::OtherCluster, node: Some(peer.node) }.into())
+            }
             _ => Ok(peer),
         }
     }
 
-    /// Counts a connection that ended before TLS had begun, if one of the two nodes refused the other one.
+    /// Records a failure to establish TLS as a refusal, unless it was only a network error.
     pub(super) fn on_tls_error(&self, error: &std::io::Error) {
         if let Some(failure) = TlsFailure::of(error) {
             self.server.network.refusals().note(&self.subject(None), Cause::Tls, &failure);
@@ -322,7 +366,10 @@ impl Session {
     /// Names the peer in the log. The port is left out, because it differs at each attempt.
     fn subject(&self, node: Option<NodeId>) -> String {
         let ip = self.from_addr.ip();
-        node.map_or_else(|| ip.to_string(), |node| format!("{node} at {ip}"))
+        match node {
+            Some(node) => format!("{node} at {ip}"),
+            None => ip.to_string(),
+        }
     }
 
     /// Answers a request that was denied, and closes the connection.
@@ -335,6 +382,7 @@ impl Session {
             }
             Denied::Status(status) => (status, Bytes::new()),
         };
+
         let mut answer = Response::new(body);
         *answer.status_mut() = status;
         answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));

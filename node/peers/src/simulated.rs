@@ -1,4 +1,7 @@
 //! The accepting end of a simulated connection ([`rondo_host::simulated::Link`]).
+//!
+//! The simulator has no sockets and no HTTP. It passes each request's route and body straight to a [`Session`], so the
+//! handshake and the handling of batches are the production code.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,7 +21,8 @@ impl PeerServer {
         Some(SimulatedSession(Session::new(self.clone(), from, permit)))
     }
 
-    /// Returns a server whose requests go through another handler first, with which a simulation observes them.
+    /// Returns a new server whose handler is this server's, wrapped by `outer`. A simulation observes requests this
+    /// way.
     pub fn behind(&self, outer: impl FnOnce(Arc<dyn PeerHandler>) -> Arc<dyn PeerHandler>) -> Arc<Self> {
         Self::new(&self.network, outer(self.handler.clone()))
     }

@@ -1,5 +1,8 @@
-//! TLS between nodes. Both ends present a certificate that the same authority has signed. Which node it is, and that it
-//! knows the secret, is the matter of the handshake (`handshake.rs`), whose proofs cover the [`Exporter`].
+//! TLS between nodes, for both ends of a connection.
+//!
+//! Both ends present a certificate that the same CA has signed. TLS does not establish which node is at the other end,
+//! or that it knows the cluster's secret. The handshake that follows does (`handshake.rs`). Its proofs cover the
+//! [`Exporter`], so they are valid only on this TLS connection (P6).
 
 use std::error::Error;
 use std::io;
@@ -14,8 +17,8 @@ use tokio::time::timeout;
 use tokio_rustls::rustls::{self, ConnectionCommon};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
-/// Keying material of a TLS connection (RFC 8446, section 7.5), which only its two ends know. A member of the cluster
-/// between two others has two connections, with different material. So it cannot pass on their proofs.
+/// Keying material of a TLS connection (RFC 8446, section 7.5), which only its two ends know. A certificate holder
+/// that sits between two nodes has two connections with different material, so it cannot relay their proofs.
 pub(super) type Exporter = [u8; 32];
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-rondo-peer-handshake";
 
@@ -25,7 +28,7 @@ const LINGER: Duration = Duration::from_secs(1);
 /// How this node speaks TLS with other nodes.
 #[derive(Clone, Debug)]
 pub struct PeerTls {
-    /// This node's certificate, and the authorities that it trusts.
+    /// This node's certificate, and the CAs that it trusts.
     pub certificates: Arc<Followed<PeerCertificates>>,
     /// Whether it also talks to nodes without TLS, until all nodes have certificates.
     pub is_optional: bool,
@@ -51,7 +54,9 @@ pub enum TlsFailure {
 impl TlsFailure {
     /// Returns the failure if an I/O error comes from TLS, and not from the network.
     pub(super) fn of(error: &(dyn Error + 'static)) -> Option<Self> {
-        let error = error.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref::<rustls::Error>()?;
+        let io_error = error.downcast_ref::<io::Error>()?;
+        let error = io_error.get_ref()?.downcast_ref::<rustls::Error>()?;
+
         Some(match error {
             rustls::Error::InvalidMessage(_) => Self::Plain,
             rustls::Error::InvalidCertificate(why) => Self::Certificate(why.to_string()),
@@ -89,34 +94,37 @@ impl PeerTls {
     }
 }
 
-/// How the other end begins an accepted connection.
-pub(super) enum Beginning {
+/// What the first bytes of an accepted connection say about it.
+pub(super) enum FirstBytes {
     Plain,
     Tls,
-    /// It has asked for TLS, and closed the connection since. A key exchange would only delay the nodes that still wait (P9).
+    /// The peer has asked for TLS, but has already closed the connection. A key exchange would only delay the nodes
+    /// that are still waiting (P9).
     Abandoned,
 }
 
-impl Beginning {
-    /// Waits for the first byte.
-    pub(super) async fn of(stream: &mut MovingStream) -> io::Result<Self> {
+impl FirstBytes {
+    /// Waits for the first byte, without consuming it.
+    pub(super) async fn peek(stream: &mut MovingStream) -> io::Result<Self> {
         let stream = stream.here()?;
         let mut first = [0];
         if stream.peek(&mut first).await? == 0 || !is_handshake(first[0]) {
             return Ok(Self::Plain);
         }
+
         let is_closed = stream.ready(Interest::READABLE).await?.is_read_closed();
         Ok(if is_closed { Self::Abandoned } else { Self::Tls })
     }
 }
 
-/// Closes a refused connection. The other node may have sent its first request. If this one were closed with unread
-/// bytes, the system would reset the connection, and the other node would not learn the reason.
+/// Closes a refused connection. The other node may have sent its first request. If the socket were closed with
+/// unread bytes, the system would reset the connection, and the other node would not learn the reason.
 async fn linger(mut stream: MovingStream) {
     let reading = async {
         stream.shutdown().await?;
         copy(&mut stream, &mut sink()).await
     };
+
     // The connection is closed in any case.
     let _ = timeout(LINGER, reading).await;
 }

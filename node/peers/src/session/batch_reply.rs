@@ -1,4 +1,8 @@
-//! Collects the replies of one received batch, which can come from any thread.
+//! Collects the results of the operations in one received batch.
+//!
+//! Each operation gets a callback that fills its slot, from any thread. The session waits for the slots, and takes the
+//! results for its response. A batch of forwarded writes can be answered in several parts (P10), so results can be
+//! taken more than once, and each time only the new ones are returned.
 
 use std::sync::Arc;
 
@@ -14,23 +18,27 @@ use crate::batch::OpResult;
 enum Slot {
     Running,
     Finished(OpResult),
-    /// Its result is in an earlier answer.
+    /// The result was sent in an earlier response.
     Answered,
 }
 
-struct State {
+struct BatchSlots {
+    /// One for each operation, in the order of the batch.
     slots: Vec<Slot>,
+    /// The number of slots that are `Running`.
     running: usize,
 }
 
+/// The results of one batch so far.
 pub(super) struct BatchReply {
-    state: Mutex<State>,
+    state: Mutex<BatchSlots>,
+    /// Notified when the last operation finishes.
     complete: Notify,
 }
 
 impl BatchReply {
     pub(super) fn new(count: usize) -> Arc<Self> {
-        let state = State { slots: vec![Slot::Running; count], running: count };
+        let state = BatchSlots { slots: vec![Slot::Running; count], running: count };
         Arc::new(Self { state: Mutex::new(state), complete: Notify::new() })
     }
 
@@ -41,6 +49,7 @@ impl BatchReply {
         Box::new(move |result| slot.batch.fill(slot.index, result))
     }
 
+    /// Records the result of an operation. Only the first result counts, and later ones are ignored.
     pub(super) fn fill(&self, index: usize, result: OpResult) {
         let mut state = self.state.lock();
         if !matches!(state.slots[index], Slot::Running) {
@@ -77,7 +86,8 @@ impl BatchReply {
         self.state.lock().slots.iter().any(|slot| matches!(slot, Slot::Finished(_)))
     }
 
-    /// Returns an entry for each operation whose result has not been taken yet, in order. It is `None` if the operation still runs.
+    /// Returns an entry for each operation whose result has not been taken yet, in order. The entry is `None` if
+    /// the operation is still running.
     pub(super) fn take_results(&self) -> Vec<Option<OpResult>> {
         let mut state = self.state.lock();
         let mut results = Vec::with_capacity(state.slots.len());
@@ -96,6 +106,7 @@ impl BatchReply {
     }
 }
 
+/// Owned by the callback of one operation. Dropping it reports `Lost`, which has no effect if the callback was called.
 struct ReplySlot {
     batch: Arc<BatchReply>,
     index: usize,

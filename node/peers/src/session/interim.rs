@@ -1,10 +1,12 @@
-//! Interim responses, with which a receiver shows that a request makes progress (P8).
+//! Interim HTTP responses, with which a receiver shows that a request is making progress. They keep a slow link from
+//! being mistaken for a broken one (P8).
 //!
-//! A sender cannot see that for itself. Its system takes megabytes at once, and a proxy takes more. They then trickle over a slow
-//! link while the connection looks silent. So the receiver sends `102 Processing` while they arrive. HTTP clients skip such
-//! responses, also those of earlier releases, but their bytes count as progress.
+//! A sender cannot see how much of its request has arrived. Its operating system buffers megabytes at once, and a proxy
+//! buffers more. The bytes then trickle over a slow link while the connection looks silent to the sender. So the
+//! receiver's session sends `102 Processing` while they arrive. HTTP clients, including those of earlier releases, skip
+//! such responses, but the sender counts their bytes as progress.
 //!
-//! hyper's server has no call for an interim response, so it is written to the stream below hyper.
+//! hyper's server cannot send an interim response, so [`InterimStream`] writes it to the stream below hyper.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -23,8 +25,8 @@ pub(crate) struct Interim {
 }
 
 impl Interim {
-    /// Sends an interim response when hyper next flushes the stream, which it does each time that it has polled a request.
-    /// Only a request whose final response has not begun may call this.
+    /// Sends an interim response when hyper next flushes the stream, which it does each time that it has polled a
+    /// request. Only a request whose final response has not begun may call this.
     pub(super) fn send(&self) {
         self.is_wanted.store(true, Relaxed);
     }
@@ -35,6 +37,7 @@ impl Interim {
     }
 }
 
+/// Passes all reads and writes through, but first writes any interim response that has been requested.
 pub(crate) struct InterimStream<S> {
     stream: S,
     interim: Interim,
@@ -43,6 +46,7 @@ pub(crate) struct InterimStream<S> {
 }
 
 impl<S: AsyncWrite + Unpin> InterimStream<S> {
+    /// Writes the requested interim response, if there is one. Ready once none of it remains unwritten.
     fn poll_interim(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let is_wanted = self.interim.is_wanted.swap(false, Relaxed);
         if is_wanted && self.unwritten.is_empty() {
