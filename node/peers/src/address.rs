@@ -1,4 +1,7 @@
-//! Advertised addresses of the nodes. A node is identified by its id. Its address can change.
+//! The address that each node advertises to its peers, which is looked up when a connection is opened.
+//!
+//! A node is identified by its id, and its address can change. All workers read the address book without a lock. A
+//! change replaces the whole map with a modified copy.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,6 +31,7 @@ impl AddressBook {
         if self.get(node).as_deref() == Some(address) {
             return;
         }
+
         let address: Arc<str> = address.into();
         self.addresses.rcu(|old| {
             let mut new = BTreeMap::clone(old);

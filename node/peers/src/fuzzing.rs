@@ -1,5 +1,6 @@
-//! Doors to the decoders of this crate, for the fuzz targets (docs/internals/fuzzing.md). Only tests use them. Each one encodes
-//! again what it has understood.
+//! Exposes this crate's private decoders to the fuzz targets (docs/internals/fuzzing.md). Only tests call it.
+//!
+//! The functions that decode their input return the result encoded again, or `None` if the input is invalid.
 
 use bytes::Bytes;
 use rondo_ring::NodeId;
@@ -11,27 +12,32 @@ use crate::identity::Identity;
 use crate::reply::Reply;
 use crate::{Cause, Refused, WireVersions};
 
-/// The version with which a batch or its answer begins, if this release knows it.
+/// Returns the wire version in the first byte of a batch or its response, if this release knows that version.
 fn wire_of(received: &[u8]) -> Option<u8> {
-    received.first().copied().filter(|wire| (WireVersions::KNOWN.lowest..=WireVersions::KNOWN.highest).contains(wire))
+    let known = WireVersions::KNOWN.lowest..=WireVersions::KNOWN.highest;
+    received.first().copied().filter(|wire| known.contains(wire))
 }
 
 /// Decodes a batch. The operations that were not understood, or that have no time left, are not in the result.
 pub fn batch(received: Bytes) -> Option<Bytes> {
     let wire = wire_of(&received)?;
     let batch::Request { sender, idle, ops } = batch::decode_request(wire, received).ok()?;
-    let (last_answer, mut batch) = (Instant::now(), Batch::new(0));
+
+    let last_answer = Instant::now();
     let now = last_answer + idle;
+    let mut batch = Batch::new(0);
     for op in ops {
         if let Some(request) = op.request {
             let reply = Reply::new(Box::new(|_| ()));
             batch.push(&request, op.planned, op.trace.as_deref(), now + op.remaining, reply);
         }
     }
-    Some(batch.seal(wire, sender, last_answer, now).0.bytes)
+
+    let sealed = batch.seal(wire, sender, last_answer, now).0;
+    Some(sealed.bytes)
 }
 
-/// Decodes the answer to a batch of as many operations.
+/// Decodes the response to a batch of `ops` operations.
 pub fn replies(received: Bytes, ops: usize) -> Option<Bytes> {
     let wire = wire_of(&received)?;
     let (disk, results) = batch::decode_replies(wire, received, ops).ok()?;

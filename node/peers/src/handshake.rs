@@ -1,6 +1,14 @@
-//! The handshake: mutual challenge and response with keyed BLAKE3. Messages and checks, without I/O.
+//! The messages and checks of the handshake that begins every connection between nodes. This file does no I/O:
+//! `connection.rs` runs the connecting end, and `session.rs` the accepting end.
 //!
-//! The connecting node proves itself first, so that an attacker cannot collect proofs from an open port.
+//! 1. The connecting node sends a [`Hello`] with its id, its cluster, the wire versions that it knows and a nonce.
+//! 2. The accepting node checks it, and responds with a [`Challenge`]: its own id, cluster and nonce, and the chosen
+//!    wire version. A *wire version* is a version of the format of batches.
+//! 3. The connecting node sends a *proof*: a BLAKE3 hash of both messages, keyed with the cluster's secret.
+//! 4. The accepting node verifies the proof, and responds with its own.
+//!
+//! The connecting node proves itself first, so that an attacker cannot collect proofs from an open port. The byte
+//! layouts are in docs/internals/peers.md.
 
 use bytes::{Buf, Bytes};
 use rondo_ring::{ClusterVersion, NodeId};
@@ -15,6 +23,10 @@ pub const HANDSHAKE_VERSION: u8 = 1;
 /// Maximum size of a handshake message, and so of what is read before the proof.
 pub(super) const MESSAGE_BYTES_MAX: usize = 256;
 const MAGIC: [u8; 4] = *b"RNDP";
+/// Size of what begins a hello, a challenge and a refusal: the magic bytes and the handshake version.
+const HEADER_BYTES: usize = MAGIC.len() + 1;
+/// Size of a refusal: the header, the cause and a node id.
+const REFUSAL_BYTES: usize = HEADER_BYTES + 1 + size_of::<u128>();
 const NONCE_BYTES: usize = 32;
 const PROOF_BYTES: usize = blake3::OUT_LEN;
 
@@ -35,7 +47,8 @@ impl WireVersions {
     /// Returns the highest version that both know.
     fn agree(self, other: Self) -> Result<u8, Cause> {
         let highest = self.highest.min(other.highest);
-        if highest < self.lowest.max(other.lowest) { Err(Cause::Version) } else { Ok(highest) }
+        let lowest = self.lowest.max(other.lowest);
+        if highest < lowest { Err(Cause::Version) } else { Ok(highest) }
     }
 }
 
@@ -53,12 +66,13 @@ pub(super) struct Hello {
     pub(super) purpose: Purpose,
     pub(super) node: NodeId,
     pub(super) cluster: Option<u128>,
+    /// The node that the sender expects at this address. `None` if any node will do.
     pub(super) expects: Option<NodeId>,
     wire: WireVersions,
     nonce: [u8; NONCE_BYTES],
 }
 
-/// Answer to the hello: the identity of the accepting node.
+/// The response to the hello: the identity of the accepting node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Challenge {
     pub(super) node: NodeId,
@@ -77,35 +91,45 @@ pub(super) enum End {
 
 impl Hello {
     pub(super) fn new(identity: &Identity, purpose: Purpose, expects: Option<NodeId>, nonce: [u8; 32]) -> Self {
-        let (node, cluster, wire) = (identity.node(), identity.cluster(), identity.wire_of_members());
-        Self { purpose, node, cluster, expects, wire, nonce }
+        Self {
+            purpose,
+            node: identity.node(),
+            cluster: identity.cluster(),
+            expects,
+            wire: identity.wire_of_members(),
+            nonce,
+        }
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        let mut out = begin();
+        let mut out = begin_message();
         out.extend_from_slice(&[self.wire.lowest, self.wire.highest, self.purpose as u8]);
-        put_side(&mut out, self.node, self.cluster);
+        put_node_and_cluster(&mut out, self.node, self.cluster);
         put_option(&mut out, self.expects.map(|node| node.0));
         out.extend_from_slice(&self.nonce);
         out.into()
     }
 
     pub(super) fn decode(input: &mut Bytes) -> Result<Self, Cause> {
-        check_version(input)?;
-        let mut version = || input.try_get_u8().map_err(malformed);
-        let wire = WireVersions { lowest: version()?, highest: version()? };
-        // The first release has its purpose here, and no versions.
+        take_header(input)?;
+
+        let lowest = input.try_get_u8().map_err(malformed)?;
+        let highest = input.try_get_u8().map_err(malformed)?;
+        let wire = WireVersions { lowest, highest };
+
+        // A hello from the first release has no wire versions. Its purpose byte stands where `lowest` is expected.
         if wire.lowest <= Purpose::Operations as u8 {
             return Err(Cause::Version);
         }
+
         let purpose = match input.try_get_u8().map_err(malformed)? {
             0 => Purpose::Control,
             1 => Purpose::Operations,
             _ => return Err(Cause::Malformed),
         };
-        let (node, cluster) = take_side(input)?;
+        let (node, cluster) = take_node_and_cluster(input)?;
         let expects = take_option(input)?.map(NodeId);
-        Ok(Self { purpose, node, cluster, expects, wire, nonce: take_last(input)? })
+        Ok(Self { purpose, node, cluster, expects, wire, nonce: take_final_nonce(input)? })
     }
 
     /// Checks the hello on the accepting side. Returns the challenge.
@@ -114,11 +138,15 @@ impl Hello {
         if self.expects.is_some_and(|node| node != identity.node()) {
             return Err(refused(Cause::WrongNode));
         }
+
         let cluster = identity.cluster();
         check_clusters(self.purpose, self.cluster, cluster).map_err(refused)?;
-        // A node without a cluster must learn that there is one, or it would found another. It is told why it cannot join.
+
+        // A node without a cluster may use a version below the cluster version. It must learn that a cluster exists, or
+        // it would bootstrap another one. It is then told why it cannot join.
         let ours = if self.cluster.is_some() { identity.wire_of_members() } else { identity.wire() };
         let wire = ours.agree(self.wire).map_err(refused)?;
+
         Ok(Challenge { node: identity.node(), wire, cluster, nonce })
     }
 
@@ -128,7 +156,9 @@ impl Hello {
         if self.expects.is_some_and(|node| node != challenge.node) {
             return Err(refused(Cause::WrongNode));
         }
+
         check_clusters(self.purpose, self.cluster, challenge.cluster).map_err(refused)?;
+
         let is_known = (self.wire.lowest..=self.wire.highest).contains(&challenge.wire);
         if is_known { Ok(()) } else { Err(refused(Cause::Version)) }
     }
@@ -136,32 +166,32 @@ impl Hello {
 
 impl Challenge {
     pub(super) fn encode(&self) -> Bytes {
-        let mut out = begin();
+        let mut out = begin_message();
         out.push(self.wire);
-        put_side(&mut out, self.node, self.cluster);
+        put_node_and_cluster(&mut out, self.node, self.cluster);
         out.extend_from_slice(&self.nonce);
         out.into()
     }
 
     pub(super) fn decode(input: &mut Bytes) -> Result<Self, Cause> {
-        check_version(input)?;
+        take_header(input)?;
         let wire = input.try_get_u8().map_err(malformed)?;
-        let (node, cluster) = take_side(input)?;
-        Ok(Self { node, wire, cluster, nonce: take_last(input)? })
+        let (node, cluster) = take_node_and_cluster(input)?;
+        Ok(Self { node, wire, cluster, nonce: take_final_nonce(input)? })
     }
 }
 
-/// What both ends of a connection have seen before the proofs, which cover all of it: both messages as sent, and so the
-/// ids, clusters, purpose and nonces.
+/// Everything that a proof covers: the hello and the challenge exactly as they were sent, and therefore the ids,
+/// clusters, purpose and nonces.
 pub(super) struct Transcript<'a> {
     pub(super) hello: &'a [u8],
     pub(super) challenge: &'a [u8],
-    /// `None` without TLS.
+    /// Keying material that binds the proofs to one TLS connection. `None` without TLS.
     pub(super) exporter: Option<Exporter>,
 }
 
 impl Transcript<'_> {
-    /// Proves each of these secrets, in this order.
+    /// Returns one proof for each secret, concatenated. There are two while the cluster changes its secret.
     pub(super) fn proofs(&self, secrets: &[Secret], end: End) -> Bytes {
         secrets.iter().flat_map(|secret| self.proof(secret, end)).collect()
     }
@@ -169,11 +199,14 @@ impl Transcript<'_> {
     /// Returns the first of these secrets that the other end has proved. Compares proofs in constant time.
     pub(super) fn proved<'a>(&self, secrets: &'a [Secret], end: End, received: &[u8]) -> Option<&'a Secret> {
         let (proofs, []) = received.as_chunks::<PROOF_BYTES>() else { return None };
-        let is_proved = |secret: &&Secret| {
+
+        for secret in secrets {
             let expected = self.proof(secret, end);
-            proofs.iter().any(|proof| proof.ct_eq(&expected).into())
-        };
-        secrets.iter().find(is_proved)
+            if proofs.iter().any(|proof| proof.ct_eq(&expected).into()) {
+                return Some(secret);
+            }
+        }
+        None
     }
 
     fn proof(&self, secret: &Secret, end: End) -> [u8; PROOF_BYTES] {
@@ -182,9 +215,16 @@ impl Transcript<'_> {
             End::Connecting => b"connecting",
             End::Accepting => b"accepting ",
         });
-        hasher.update(&(self.hello.len() as u64).to_le_bytes()).update(self.hello).update(self.challenge);
-        // A challenge has a fixed length, so these bytes cannot be taken for a part of it.
-        hasher.update(self.exporter.as_ref().map_or(&[], |exporter| exporter));
+
+        hasher.update(&(self.hello.len() as u64).to_le_bytes());
+        hasher.update(self.hello);
+        hasher.update(self.challenge);
+
+        // A challenge has a fixed length, so the exporter cannot be mistaken for a part of it.
+        if let Some(exporter) = &self.exporter {
+            hasher.update(exporter);
+        }
+
         *hasher.finalize().as_bytes()
     }
 }
@@ -201,7 +241,7 @@ fn check_clusters(purpose: Purpose, one: Option<u128>, other: Option<u128>) -> R
 
 /// Encodes a refusal for the other side.
 pub(super) fn encode_refusal(cause: Cause, node: NodeId) -> Bytes {
-    let mut out = begin();
+    let mut out = begin_message();
     out.push(cause as u8);
     out.extend_from_slice(&node.0.to_le_bytes());
     out.into()
@@ -209,47 +249,49 @@ pub(super) fn encode_refusal(cause: Cause, node: NodeId) -> Bytes {
 
 /// Decodes a refusal of any version, because its reason must be understood even if nothing else is.
 pub(super) fn decode_refusal(mut input: Bytes) -> Option<Refused> {
-    if input.len() < 22 || input[..4] != MAGIC {
+    if input.len() < REFUSAL_BYTES || input[..MAGIC.len()] != MAGIC {
         return None;
     }
-    input.advance(5);
+
+    input.advance(HEADER_BYTES);
     let cause = Cause::from_code(input.get_u8())?;
     Some(Refused { cause, node: Some(NodeId(input.get_u128_le())) })
 }
 
-fn begin() -> Vec<u8> {
+fn begin_message() -> Vec<u8> {
     let mut out = Vec::with_capacity(MESSAGE_BYTES_MAX);
     out.extend_from_slice(&MAGIC);
     out.push(HANDSHAKE_VERSION);
     out
 }
 
-fn check_version(input: &mut Bytes) -> Result<(), Cause> {
-    if input.len() < 5 || input.split_to(4) != MAGIC[..] {
+fn take_header(input: &mut Bytes) -> Result<(), Cause> {
+    if input.len() < HEADER_BYTES || input.split_to(MAGIC.len()) != MAGIC[..] {
         return Err(Cause::Malformed);
     }
     if input.get_u8() == HANDSHAKE_VERSION { Ok(()) } else { Err(Cause::Version) }
 }
 
-fn put_side(out: &mut Vec<u8>, node: NodeId, cluster: Option<u128>) {
+fn put_node_and_cluster(out: &mut Vec<u8>, node: NodeId, cluster: Option<u128>) {
     out.extend_from_slice(&node.0.to_le_bytes());
     put_option(out, cluster);
 }
 
-fn take_side(input: &mut Bytes) -> Result<(NodeId, Option<u128>), Cause> {
+fn take_node_and_cluster(input: &mut Bytes) -> Result<(NodeId, Option<u128>), Cause> {
     let node = NodeId(input.try_get_u128_le().map_err(malformed)?);
     Ok((node, take_option(input)?))
 }
 
+/// Writes a flag byte and the value. `None` is written as zeros, so both cases have the same length.
 fn put_option(out: &mut Vec<u8>, value: Option<u128>) {
     out.push(u8::from(value.is_some()));
     out.extend_from_slice(&value.unwrap_or_default().to_le_bytes());
 }
 
 fn take_option(input: &mut Bytes) -> Result<Option<u128>, Cause> {
-    let some = input.try_get_u8().map_err(malformed)?;
+    let is_some = input.try_get_u8().map_err(malformed)?;
     let value = input.try_get_u128_le().map_err(malformed)?;
-    match some {
+    match is_some {
         0 if value == 0 => Ok(None),
         1 => Ok(Some(value)),
         _ => Err(Cause::Malformed),
@@ -257,7 +299,7 @@ fn take_option(input: &mut Bytes) -> Result<Option<u128>, Cause> {
 }
 
 /// Reads the nonce and checks that nothing follows it.
-fn take_last(input: &mut Bytes) -> Result<[u8; NONCE_BYTES], Cause> {
+fn take_final_nonce(input: &mut Bytes) -> Result<[u8; NONCE_BYTES], Cause> {
     <[u8; NONCE_BYTES]>::try_from(&input[..]).map_err(|_| Cause::Malformed)
 }
 

@@ -1,4 +1,7 @@
-//! The identity of this node in the peer protocol.
+//! What this node presents to its peers: its id and cluster, its secrets and certificates, and its versions.
+//!
+//! Both ends of a handshake read the [`Identity`]. The server updates it while the node runs, for example when the node
+//! joins a cluster. A *wire version* is a version of the format of batches, on which two nodes agree in the handshake.
 
 use std::fmt;
 use std::sync::Arc;
@@ -33,8 +36,8 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// The identity that this node presents in handshakes. All workers share it. Secrets, cluster and epoch can change at run
-/// time.
+/// The identity that this node presents in handshakes. All workers share it. Secrets, cluster and epoch can change at
+/// run time.
 #[derive(Debug)]
 pub struct Identity {
     node: NodeId,
@@ -49,9 +52,15 @@ pub struct Identity {
 impl Identity {
     /// Creates the identity of a node without a cluster. `secrets`: see [`set_secrets`](Self::set_secrets).
     pub fn new(node: NodeId, secrets: Vec<Secret>) -> Self {
-        let (cluster, epoch) = (ArcSwapOption::empty(), AtomicU64::new(0));
-        let secrets = ArcSwap::from_pointee(secrets);
-        Self { node, secrets, tls: None, cluster, epoch, wire: WireVersions::KNOWN, cluster_version: AtomicU8::new(0) }
+        Self {
+            node,
+            secrets: ArcSwap::from_pointee(secrets),
+            tls: None,
+            cluster: ArcSwapOption::empty(),
+            epoch: AtomicU64::new(0),
+            wire: WireVersions::KNOWN,
+            cluster_version: AtomicU8::new(0),
+        }
     }
 
     /// Lets this node speak TLS with other nodes.
@@ -74,12 +83,13 @@ impl Identity {
         self.wire
     }
 
-    /// The versions that members may speak: none below the cluster version.
+    /// The wire versions that members may use with each other: none below the cluster version.
     pub(super) fn wire_of_members(&self) -> WireVersions {
-        WireVersions { lowest: self.wire.lowest.max(self.cluster_version.load(Ordering::Relaxed)), ..self.wire }
+        let lowest = self.wire.lowest.max(self.cluster_version().0);
+        WireVersions { lowest, ..self.wire }
     }
 
-    /// Sets the cluster version. Members that do not know it get no new connection.
+    /// Sets the cluster version. A member whose release does not know this version gets no new connection.
     pub fn set_cluster_version(&self, version: ClusterVersion) {
         self.cluster_version.store(version.0, Ordering::Relaxed);
     }

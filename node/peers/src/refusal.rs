@@ -1,4 +1,7 @@
-//! Refused handshakes. Each refusal is reported to the other side, counted, and logged once.
+//! The reasons for which a handshake is refused, and the log of refusals.
+//!
+//! The refusing node sends the [`Cause`] to the other node. Every refusal is counted for the metrics. A refused peer
+//! keeps trying to connect, so [`RefusalLog`] logs each cause only once for each peer.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -85,32 +88,43 @@ pub(super) struct RefusalLog {
 }
 
 impl RefusalLog {
-    /// Counts a refusal, and logs it if it is new. Returns whether it did. `subject`: an address, and the node's id if
-    /// known.
+    /// Counts a refusal, and logs it if it is new. Returns whether it was logged. `subject` names the peer: its
+    /// address, and its id if that is known.
     pub(super) fn note(&self, subject: &str, cause: Cause, reason: &dyn fmt::Display) -> bool {
-        self.counts[cause as usize - 1].fetch_add(1, Ordering::Relaxed);
-        let first = {
+        self.counter(cause).fetch_add(1, Ordering::Relaxed);
+
+        let is_new = {
             let mut logged = self.logged.lock();
             logged.len() < LOGGED_MAX && logged.insert((subject.to_owned(), cause))
         };
-        if first {
+        if is_new {
             tracing::warn!(peer = subject, cause = cause.name(), "peer refused: {reason}");
         }
-        first
+        is_new
     }
 
-    /// Forgets the refusals of a peer that succeeded, so that later ones are logged. `WrongNode` stays if the
-    /// connection `sought` no particular node: the expected node is still missing. For example, a pod that lost its
-    /// volume has the host name of a member, and is contacted in both ways several times a second.
+    /// Forgets the refusals of a peer whose handshake has succeeded, so that later ones are logged again. `sought` is
+    /// the node that the connection expected, if it expected a particular one.
     pub(super) fn forget(&self, subject: &str, sought: Option<NodeId>) {
         let mut logged = self.logged.lock();
-        if !logged.is_empty() {
-            logged.retain(|(of, cause)| of != subject || sought.is_none() && *cause == Cause::WrongNode);
+        if logged.is_empty() {
+            return;
         }
+
+        // A connection that accepts any node does not show that the expected node is back. For example, a pod that has
+        // lost its volume has the host name of a member. Several times a second, connections that expect the member are
+        // refused, and connections that accept any node succeed. Each of those refusals would be logged.
+        let keeps_wrong_node = sought.is_none();
+        logged.retain(|(peer, cause)| peer != subject || (keeps_wrong_node && *cause == Cause::WrongNode));
     }
 
     pub(super) fn count(&self, cause: Cause) -> u64 {
-        self.counts[cause as usize - 1].load(Ordering::Relaxed)
+        self.counter(cause).load(Ordering::Relaxed)
+    }
+
+    fn counter(&self, cause: Cause) -> &AtomicU64 {
+        // The codes of the causes begin at 1.
+        &self.counts[cause as usize - 1]
     }
 }
 

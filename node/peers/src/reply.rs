@@ -1,8 +1,11 @@
-//! A reply callback that is never left uncalled.
+//! A guard around the callback that receives the result of an operation sent to a peer.
+//!
+//! Every operation must get exactly one result (P1), even if its queue or connection is dropped.
 
 use rondo_coordinator::{ReplicaError, ReplicaReply, ReplyTo};
 
-/// Answers exactly once (P1). If it is dropped without an answer, it answers `Lost`, which promises nothing.
+/// Calls its callback exactly once. If it is dropped before [`Reply::send`], the result is `Lost`, which means that the
+/// peer may or may not have carried out the operation.
 pub(super) struct Reply(Option<ReplyTo>);
 
 impl Reply {
