@@ -1,7 +1,7 @@
 //! Exports the Prometheus metrics of the store, its engine, this node's health, and the connections to other nodes.
 //!
-//! `lifecycle/start.rs` registers them once. The components keep their own counters, and the collectors here read them
-//! whenever the metrics are requested.
+//! `lifecycle/start/assembly.rs` registers them once. The components keep their own counters, and the collectors here
+//! read them whenever the metrics are requested.
 
 use std::fmt::{self, Debug};
 use std::sync::Arc;
