@@ -1,4 +1,7 @@
-//! Doors to the parsers of requests, for the fuzz targets (docs/internals/fuzzing.md). Nothing else uses them.
+//! Public entry points to this crate's private parsers, for the fuzz targets in `tests/decoders`.
+//!
+//! Each function passes its input to the code that a real request would reach, but needs no running node. Nothing else
+//! uses them. See `docs/internals/fuzzing.md`.
 
 use std::sync::Arc;
 
@@ -43,7 +46,7 @@ const PARAMS: SupportedParams = SupportedParams {
     flags: &["values"],
 };
 
-/// The scanner of the heads on a connection.
+/// The scanner that checks the request heads on a connection before hyper parses them.
 pub struct HeadScanner(head::HeadScanner);
 
 impl Default for HeadScanner {
@@ -77,15 +80,18 @@ pub fn key(path: &str) -> Option<Key> {
     }
 }
 
-/// Reads all that handlers take from the head of a request. Returns the response to each part that is refused.
+/// Runs the parsers that handlers apply to the head of a request. Returns the response to each part that is refused.
 pub fn refusals(parts: &Parts) -> Vec<Response<Full<Bytes>>> {
     let headers = &parts.headers;
+
+    // These parsers refuse nothing. They run only to show that they do not panic.
     let id = RequestIds::new(0).request_id_for(headers, TraceParent::read(headers));
     PreferredReturn::read(headers);
-    content_negotiation::ranges(headers).for_each(drop);
+    for _range in content_negotiation::ranges(headers) {}
+
     let results = [
         path::parse(parts.uri.path()).map(drop),
-        options(parts),
+        check_options(parts),
         Preconditions::read(headers).and_then(|sent| sent.of_put()).map(drop),
         Preconditions::read(headers).and_then(|sent| sent.of_change()).map(drop),
         Preconditions::read(headers).and_then(|sent| ReadConditions::read(&sent)).map(drop),
@@ -93,10 +99,12 @@ pub fn refusals(parts: &Parts) -> Vec<Response<Full<Bytes>>> {
         metadata(headers, headers).map(drop),
         if headers.contains_key(AUTHORIZATION) { access::token(headers).map(drop) } else { Ok(()) },
     ];
+
     results.into_iter().filter_map(Result::err).map(|problem| problem.respond(&id)).collect()
 }
 
-fn options(parts: &Parts) -> Result<(), Problem> {
+/// Parses the query parameters and the `Rondo-…` headers.
+fn check_options(parts: &Parts) -> Result<(), Problem> {
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     ResponseFormat::read(&parts.headers, &query)?;
     let headers = RondoHeaders::read(&parts.headers)?;
@@ -110,40 +118,60 @@ pub fn part(response: Response<Full<Bytes>>, headers: &HeaderMap) -> Response<Fu
 
 /// The operations in the body of a batch. There are none if it is refused.
 pub fn operations(body: &[u8], count_max: usize) -> Vec<Bytes> {
-    Operations::split(&Bytes::copy_from_slice(body), count_max).map(|split| split.texts).unwrap_or_default()
+    match Operations::split(&Bytes::copy_from_slice(body), count_max) {
+        Ok(operations) => operations.texts,
+        Err(_) => Vec::new(),
+    }
 }
 
 /// Checks a line of a batch. Returns the line of the response if it is refused.
 pub fn refused_line(text: &[u8]) -> Option<Vec<u8>> {
     let parsed = Line::parse(&Bytes::copy_from_slice(text));
     let name = line::name(&parsed);
-    let problem = parsed.map_err(Problem::from).and_then(|line| line.iter().try_for_each(check_line)).err()?;
-    Some(result::failed(name.as_ref(), problem, "id").1)
+
+    let problem = match parsed {
+        Ok(Some(line)) => check_line(&line).err()?,
+        Ok(None) => return None,
+        Err(error) => Problem::from(error),
+    };
+
+    let (_, response_line) = result::failed(name.as_ref(), problem, "id");
+    Some(response_line)
 }
 
 fn check_line(line: &Line) -> Result<(), Problem> {
-    let node = NoCluster(HttpLimits::default());
-    let bytes_max = node.0.value_bytes as usize;
-    // A node parses these two as it builds the write.
-    match line::check(&node, &Client::ANYONE, line, bytes_max)?.1 {
-        Task::Write(Operation::JsonPatch(patch)) => drop(JsonPatch::parse(&patch)?),
-        Task::Replace(versions) => versions.iter().try_for_each(|version| version.content(bytes_max).map(drop))?,
+    let node = StubNode { limits: HttpLimits::default() };
+    let bytes_max = node.limits.value_bytes as usize;
+    let (_, task) = line::check(&node, &Client::ANYONE, line, bytes_max)?;
+
+    // A real node parses these two later, when it builds the write.
+    match task {
+        Task::Write(Operation::JsonPatch(patch)) => {
+            JsonPatch::parse(&patch)?;
+        }
+        Task::Replace(versions) => {
+            for version in &versions {
+                version.content(bytes_max)?;
+            }
+        }
         _ => {}
     }
     Ok(())
 }
 
-/// A node with the default settings. Its buckets are linearizable if their names begin with `l`.
-struct NoCluster(HttpLimits);
+/// Stands in for a node with the default settings. Its buckets are linearizable if their names begin with `l`.
+struct StubNode {
+    limits: HttpLimits,
+}
 
-impl NodeFacts for NoCluster {
+impl NodeFacts for StubNode {
     fn bucket(&self, name: &str) -> Arc<Bucket> {
         let mode = if name.starts_with('l') { Mode::Linearizable } else { Mode::Eventual };
         Arc::new(Bucket { mode, ..Bucket::default() })
     }
 
     fn http_limits(&self) -> &HttpLimits {
-        &self.0
+        &self.limits
     }
 
     fn context_tokens(&self) -> Result<Arc<ContextTokens>, Problem> {
@@ -163,10 +191,11 @@ impl NodeFacts for NoCluster {
     }
 }
 
-/// Applies the body of `PUT /v1/buckets/{bucket}` to these properties. Returns the new ones, or the response that refuses it.
+/// Applies the body of `PUT /v1/buckets/{bucket}` to these properties. Returns the new ones, or the error response.
 pub fn changed_bucket(before: &Bucket, body: &[u8]) -> Result<Bucket, Box<Response<Full<Bytes>>>> {
-    let changed = |fields| before.changed(&fields).map_err(|errors| buckets::refused(&errors));
-    buckets::fields(body).and_then(changed).map_err(|problem| Box::new(problem.respond("id")))
+    let respond = |problem: Problem| Box::new(problem.respond("id"));
+    let fields = buckets::fields(body).map_err(respond)?;
+    before.changed(&fields).map_err(|errors| respond(buckets::refused(&errors)))
 }
 
 /// Reads the body of `POST /v1/tokens`. Returns the JSON that describes the token, or the response that refuses it.
@@ -177,8 +206,8 @@ pub fn new_token(body: &[u8], now_s: u64) -> Result<String, Box<Response<Full<By
 
 /// Makes the cursor of a listing.
 pub fn seal_cursor(bucket: &str, prefix: &str, key: &str) -> String {
-    cursor::Cursor { after: key.to_owned(), watch_id: None, began_us: None }
-        .seal(bucket, &Selection::with_prefix(prefix))
+    let cursor = cursor::Cursor { after: key.to_owned(), watch_id: None, began_us: None };
+    cursor.seal(bucket, &Selection::with_prefix(prefix))
 }
 
 /// Returns the key in a cursor.

@@ -1,7 +1,10 @@
-//! The list of likely mistakes: requests that are valid, but probably do not mean what they say.
+//! Likely mistakes: requests that are valid, but probably do not mean what they say.
 //!
-//! Programs may rely on their results, so they are carried out with a [`Warning`]. A bucket with the property `strict` refuses
-//! them. `docs/reference/api.md` has their table.
+//! Programs may rely on the results of such requests, so they are carried out, and the client gets a [`Warning`]. A
+//! bucket with the property `strict` refuses them instead. `docs/reference/api.md` has a table of them.
+//!
+//! A handler that finds a mistake calls [`Mistake::check`]. Mistakes in the path or the headers are found before the
+//! client is authenticated, so they are collected in [`Mistakes`], and the router checks them later.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,6 +23,7 @@ const WARNING_BYTES_MAX: usize = 300;
 /// The labels of the metric. Each warning begins with one.
 const KINDS: [&str; 6] =
     ["empty-key", "empty-prefix", "empty-condition", "ignored-header", "removed-ttl", "keys-remain"];
+/// How often each of the [`KINDS`] has occurred since the process started.
 static COUNTS: [AtomicU64; KINDS.len()] = [const { AtomicU64::new(0) }; KINDS.len()];
 
 /// A likely mistake. Most come from a variable that is not set.
@@ -33,7 +37,7 @@ pub(crate) enum Mistake {
     EmptyCondition(&'static str),
     /// A header looks like an option, but has no effect.
     IgnoredHeader { name: String, advice: String },
-    /// The same for a header of S3.
+    /// Like `IgnoredHeader`, for a header of S3. Even a strict bucket accepts it.
     IgnoredS3Header { name: String, advice: String },
     /// `?add=1` removes the TTL of a linearizable key, whereas Redis keeps it.
     RemovedTtl,
@@ -41,7 +45,7 @@ pub(crate) enum Mistake {
     KeysRemain,
 }
 
-/// What a client is told of its mistake, in `Rondo-Warning` or in the result of a line. Printable ASCII.
+/// The text that tells a client of its mistake, in `Rondo-Warning` or in the result of a batch line. Printable ASCII.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Warning(String);
 
@@ -58,7 +62,7 @@ impl Mistake {
 
     fn is_refused_by(&self, bucket: &Bucket) -> bool {
         match self {
-            // There is no other way to reset a bucket.
+            // `DELETE /v1/buckets/{bucket}` is the only way to reset a bucket's properties.
             Self::KeysRemain => false,
             // Programs written for 0.5.0 may send these headers to strict buckets.
             Self::IgnoredS3Header { .. } => false,
@@ -74,13 +78,17 @@ impl Mistake {
     /// The warning, without counting the mistake.
     pub(crate) fn warning(&self) -> Warning {
         let text = format!("{}: {}", KINDS[self.index()], self.explanation());
-        Warning(text.chars().filter(|letter| matches!(letter, ' '..='~')).take(WARNING_BYTES_MAX).collect())
+
+        // The text may quote the client's input, but must be valid in a header.
+        let printable = text.chars().filter(|letter| matches!(letter, ' '..='~'));
+        Warning(printable.take(WARNING_BYTES_MAX).collect())
     }
 
     fn count(&self) {
         COUNTS[self.index()].fetch_add(1, Ordering::Relaxed);
     }
 
+    /// The position of this kind of mistake in [`KINDS`] and [`COUNTS`].
     fn index(&self) -> usize {
         match self {
             Self::EmptyKey => 0,
@@ -128,17 +136,21 @@ impl Mistake {
             Self::RemovedTtl => "keep_ttl",
             Self::KeysRemain => "bucket",
         };
+
         let detail = format!("{}. The bucket is strict, so nothing was done", self.explanation());
         Problem::new(Kind::BadParameter, detail).naming(parameter, "")
     }
 }
 
 impl Warning {
-    /// Adds a `Rondo-Warning` to a response, unless that has the same one already, or too many.
+    /// Adds a `Rondo-Warning` to a response, unless the response already has the same warning, or too many.
     pub(crate) fn add_to(&self, headers: &mut HeaderMap) {
         let value = HeaderValue::from_str(&self.0).expect("invariant: a warning is printable ASCII");
+
         let present = headers.get_all(WARNING);
-        if present.iter().count() < WARNINGS_MAX && present.iter().all(|other| *other != value) {
+        let has_room = present.iter().count() < WARNINGS_MAX;
+        let is_new = present.iter().all(|other| *other != value);
+        if has_room && is_new {
             headers.append(WARNING, value);
         }
     }
@@ -147,12 +159,17 @@ impl Warning {
 impl Mistakes {
     /// Notes a mistake with its request. The router checks it once the client is authenticated.
     pub(crate) fn add(extensions: &mut Extensions, mistake: Mistake) {
-        Arc::make_mut(extensions.get_or_insert_default::<Arc<Self>>()).0.push(mistake);
+        let mistakes = extensions.get_or_insert_default::<Arc<Self>>();
+        Arc::make_mut(mistakes).0.push(mistake);
     }
 
-    /// Like [`Mistake::check`] for each. A batch or a transaction has no bucket here.
+    /// Like [`Mistake::check`] for each mistake. `bucket` is `None` for a batch or a transaction, whose lines each call
+    /// [`Self::refuse_if_strict`] with their own bucket.
     pub(crate) fn check(&self, bucket: Option<&Bucket>) -> Result<Vec<Warning>, Problem> {
-        self.0.iter().for_each(Mistake::count);
+        for mistake in &self.0 {
+            mistake.count();
+        }
+
         if let Some(bucket) = bucket {
             self.refuse_if_strict(bucket)?;
         }

@@ -1,4 +1,11 @@
 //! Error responses: `application/problem+json` (RFC 9457).
+//!
+//! Every check and handler reports a failure as a [`Problem`]. Its [`Kind`] fixes the status, the `type` and the title.
+//! Builder methods add *members*, the RFC's word for the fields of the JSON body. The router then calls
+//! [`Problem::respond`].
+//!
+//! The common members are a struct that clients share. Those that only some errors have, such as the siblings in a 409,
+//! are kept as JSON text in the *tail*, and are put before the closing brace when the body is written.
 
 use std::fmt;
 use std::time::Duration;
@@ -16,15 +23,20 @@ use smallvec::SmallVec;
 
 use crate::admission::Reason;
 
+/// The `outcome` of a write that has certainly not been applied.
 const NOT_APPLIED: &str = "not-applied";
 
+/// How many characters of a client's input an error quotes.
+const EXCERPT_CHARS_MAX: usize = 100;
+
+/// Defines [`Kind`] from a table with rows of the form `Variant = status, "end of the type", "title";`.
 macro_rules! kinds {
     ($($kind:ident = $status:literal, $name:literal, $title:literal;)+) => {
         /// The kind of an error. Scripts may rely on the `type` that belongs to it.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(crate) enum Kind {
             $($kind,)+
-            /// A 429. There is none without a reason.
+            /// A 429, with the limit that has refused the request.
             Refused(Reason),
         }
 
@@ -107,22 +119,29 @@ kinds! {
 }
 
 impl Kind {
-    /// The `type`.
+    /// The `type` member.
     pub(crate) fn urn(self) -> String {
-        format!("urn:rondo:problem:{}", self.parts().1)
+        let (_, name, _) = self.parts();
+        format!("urn:rondo:problem:{name}")
     }
 
+    /// Whether the response has a `Retry-After` header.
     pub(crate) fn has_retry_after(self) -> bool {
-        matches!(self.parts().0, 429 | 503 | 504)
+        matches!(self.status_code(), 429 | 503 | 504)
     }
 
     pub(crate) fn status(self) -> StatusCode {
-        StatusCode::from_u16(self.parts().0).expect("the codes of the table are from 100 to 999")
+        StatusCode::from_u16(self.status_code()).expect("the codes of the table are from 100 to 999")
     }
 
     /// Whether the same request may succeed later or at another node.
     pub(crate) fn is_retryable(self) -> bool {
-        matches!(self.parts().0, 408 | 429 | 503 | 504 | 507) && self != Self::OutcomeForgotten
+        matches!(self.status_code(), 408 | 429 | 503 | 504 | 507) && self != Self::OutcomeForgotten
+    }
+
+    fn status_code(self) -> u16 {
+        let (status, _, _) = self.parts();
+        status
     }
 }
 
@@ -140,11 +159,12 @@ struct Inner {
 }
 
 impl Problem {
-    /// Also counts the reason of a 429.
+    /// Creates a problem with this explanation for the client. For a 429, also counts its reason in the metrics.
     pub(crate) fn new(kind: Kind, detail: impl Into<String>) -> Self {
         if let Kind::Refused(reason) = kind {
             reason.count();
         }
+
         let (status, _, title) = kind.parts();
         let members = Members {
             kind: kind.urn(),
@@ -154,17 +174,19 @@ impl Problem {
             retryable: kind.is_retryable(),
             ..Members::default()
         };
-        let mut problem = Self(Box::new(Inner { kind, members, headers: SmallVec::new(), tail: Vec::new() }));
+
+        let mut headers = SmallVec::new();
         if kind.has_retry_after() {
-            problem.0.headers.push((RETRY_AFTER, HeaderValue::from_static("1")));
+            headers.push((RETRY_AFTER, HeaderValue::from_static("1")));
         }
-        problem
+
+        Self(Box::new(Inner { kind, members, headers, tail: Vec::new() }))
     }
 
-    /// A problem with the value of a header or parameter.
+    /// A 400 for the value of a header or parameter. `allowed` describes what the client may send instead.
     pub(crate) fn parameter(name: &str, value: &str, allowed: impl Into<String>) -> Self {
         let allowed = allowed.into();
-        let value: String = value.chars().take(100).collect();
+        let value = excerpt(value);
         let detail = format!("{name}: {value:?} is not allowed; allowed: {allowed}");
         Self::new(Kind::BadParameter, detail).naming(name, &value).allowing(allowed)
     }
@@ -181,16 +203,20 @@ impl Problem {
     /// Names the line of a transaction that is the cause.
     pub(crate) fn in_line(mut self, line: &FailedLine) -> Self {
         self.0.members.detail = format!("line {}: {}", line.line, self.0.members.detail);
+
         let object = serde_json::to_vec(line).expect("a line has a number and texts");
-        self.raw_members(&object[1..object.len() - 1])
+        let without_braces = &object[1..object.len() - 1];
+        self.raw_members(without_braces)
     }
 
+    /// Adds the name of the header, parameter or field that is wrong, and its value.
     pub(crate) fn naming(mut self, name: &str, value: &str) -> Self {
         self.0.members.parameter = Some(name.into());
         self.0.members.value = Some(value.into());
         self
     }
 
+    /// Adds a description of what the client may send instead.
     pub(crate) fn allowing(mut self, allowed: impl Into<String>) -> Self {
         self.0.members.allowed = Some(allowed.into());
         self
@@ -198,7 +224,9 @@ impl Problem {
 
     /// Adds how many replicas had to answer, how many did, and N.
     pub(crate) fn counting(mut self, required: u8, acked: u8, n: u8) -> Self {
-        (self.0.members.required, self.0.members.acked, self.0.members.n) = (Some(required), Some(acked), Some(n));
+        self.0.members.required = Some(required);
+        self.0.members.acked = Some(acked);
+        self.0.members.n = Some(n);
         self
     }
 
@@ -211,18 +239,24 @@ impl Problem {
         self
     }
 
-    /// The problem of a retry. A node that turns it away or runs out of time has not found out whether an earlier attempt was
-    /// applied, so it must not say that none was.
+    /// Corrects the outcome for a request that is a retry.
+    ///
+    /// A node that turns a retry away or runs out of time has not found out whether an earlier attempt was applied. So
+    /// it must not say that the write was not applied.
     pub(crate) fn of_retry(self) -> Self {
-        let says_not_applied = self.0.members.outcome.as_deref() == Some(NOT_APPLIED);
-        let is_turned_away = self.kind().is_retryable() || self.kind() == Kind::OverQuota;
-        if says_not_applied && is_turned_away { self.outcome(Outcome::Unknown) } else { self }
+        let is_inconclusive = self.kind().is_retryable() || self.kind() == Kind::OverQuota;
+        if self.says_not_applied() && is_inconclusive { self.outcome(Outcome::Unknown) } else { self }
     }
 
-    /// Replaces the number of seconds in `Retry-After`.
+    fn says_not_applied(&self) -> bool {
+        self.0.members.outcome.as_deref() == Some(NOT_APPLIED)
+    }
+
+    /// Replaces `Retry-After`. The time is rounded up to whole seconds, and is at least one.
     pub(crate) fn retry_after(mut self, wait: Duration) -> Self {
+        let seconds = wait.as_secs_f64().ceil().max(1.0) as u64;
         self.0.headers.retain(|(name, _)| *name != RETRY_AFTER);
-        self.header(RETRY_AFTER, HeaderValue::from(wait.as_secs_f64().ceil().max(1.0) as u64))
+        self.header(RETRY_AFTER, HeaderValue::from(seconds))
     }
 
     pub(crate) fn header(mut self, name: HeaderName, value: HeaderValue) -> Self {
@@ -253,6 +287,8 @@ impl Problem {
     /// Appends members that are already JSON: `"name":value,"name":value`.
     pub(crate) fn raw_members(mut self, json: impl Into<Vec<u8>>) -> Self {
         self.0.tail.push(b',');
+
+        // The new members can be large, so their buffer becomes the tail, and the old tail is copied to its front.
         self.0.tail = prepend(&self.0.tail, json.into());
         self
     }
@@ -262,17 +298,19 @@ impl Problem {
         &self.0.tail
     }
 
-    /// The appended members after these bytes. They are not copied, because they may have all siblings of a key.
+    /// Takes the appended members out of the problem, and returns `head` followed by them. Their buffer is reused
+    /// instead of copied, because they may include all siblings of a key.
     pub(crate) fn take_tail_after(&mut self, head: &[u8]) -> Vec<u8> {
         prepend(head, std::mem::take(&mut self.0.tail))
     }
 
     /// The value of a response header, if the problem has it.
     pub(crate) fn header_text(&self, name: &HeaderName) -> Option<&str> {
-        self.0.headers.iter().find(|(known, _)| known == name).and_then(|(_, value)| value.to_str().ok())
+        let (_, value) = self.0.headers.iter().find(|(known, _)| known == name)?;
+        value.to_str().ok()
     }
 
-    /// Replaces the name of a header by that of the batch field which stands for it.
+    /// If the problem is about this header, makes it name the equivalent field of a batch line instead.
     pub(crate) fn renaming(mut self, header: &str, field: &str) -> Self {
         let Members { parameter, detail, .. } = &mut self.0.members;
         if parameter.as_deref() == Some(header) {
@@ -286,11 +324,12 @@ impl Problem {
         self.0.kind
     }
 
-    /// Whether a queue may have turned the write away before it began. A disk with too many jobs makes its replica count as unavailable.
+    /// Whether a full queue may have turned the write away before it began.
     pub(crate) fn is_turned_away(&self) -> bool {
         match self.0.kind {
             Kind::Refused(_) => true,
-            Kind::Unavailable => self.0.members.outcome.as_deref() == Some(NOT_APPLIED),
+            // A replica whose disk has too many jobs counts as unavailable.
+            Kind::Unavailable => self.says_not_applied(),
             _ => false,
         }
     }
@@ -305,6 +344,7 @@ impl Problem {
     pub(crate) fn json(&self, request_id: &str) -> Vec<u8> {
         let mut json = self.common_json(request_id);
         if !self.0.tail.is_empty() {
+            // The tail goes before the closing brace.
             json.pop();
             json.extend_from_slice(&self.0.tail);
             json.push(b'}');
@@ -314,6 +354,7 @@ impl Problem {
 
     /// The whole response.
     pub(crate) fn respond(mut self, request_id: &str) -> Response<Full<Bytes>> {
+        // The tail goes before the closing brace.
         let mut head = self.common_json(request_id);
         head.pop();
         let mut json = self.take_tail_after(&head);
@@ -332,6 +373,7 @@ impl Problem {
     pub(crate) fn raw(self, request_id: &str) -> Bytes {
         let json = self.json(request_id);
         let status = self.0.kind.status();
+
         let mut raw = format!(
             "HTTP/1.1 {status}\r\ncontent-type: application/problem+json\r\ncontent-length: {}\r\n\
              connection: close\r\nx-request-id: {request_id}\r\n",
@@ -344,6 +386,7 @@ impl Problem {
             raw.extend_from_slice(b"\r\n");
         }
         raw.extend_from_slice(b"\r\n");
+
         raw.extend_from_slice(&json);
         raw.into()
     }
@@ -361,7 +404,12 @@ impl fmt::Debug for Problem {
     }
 }
 
-/// Moves the text within its buffer, if that has room.
+/// The beginning of a client's input, short enough to be quoted in an error.
+pub(crate) fn excerpt(text: &str) -> String {
+    text.chars().take(EXCERPT_CHARS_MAX).collect()
+}
+
+/// Puts `head` before `text`. The text is moved within its buffer if that has room.
 fn prepend(head: &[u8], mut text: Vec<u8>) -> Vec<u8> {
     text.splice(..0, head.iter().copied());
     text
