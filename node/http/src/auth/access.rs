@@ -1,4 +1,8 @@
-//! Who may send which request. `docs/guides/access.md` has the table.
+//! Authenticates a request by its access token, and decides what its client may do and see.
+//!
+//! Each route states what it needs as a [`Need`], and the router calls [`check`] before the handler. A valid token
+//! yields a [`Sender`], whose *grant* lists its scopes (such as `read` or `admin`) and the buckets that they apply to.
+//! Handlers ask the resulting [`Client`] what their responses may reveal. `docs/guides/access.md` lists the scopes.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -37,10 +41,11 @@ pub(crate) enum Need {
     Backups,
 }
 
-/// Who has sent a request. It has no sender if clients need no access tokens.
+/// The client of a request. It has no sender if the request needs no access token, and is then allowed everything.
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
     sender: Option<Arc<Sender>>,
+    /// Whether the request has `Rondo-Restoring: true`.
     is_restoring: bool,
     /// The likely mistakes in the head of its request. Each line of a batch applies them to its own bucket.
     pub(crate) mistakes: Option<Arc<Mistakes>>,
@@ -66,7 +71,7 @@ impl Client {
         self.sender().map(|sender| &*sender.name)
     }
 
-    /// Whether the client has asked to use the bucket even if that is lost, and may do so.
+    /// Whether the client has asked to restore keys with `Rondo-Restoring`, and may do so in this bucket.
     pub(crate) fn restores(&self, bucket: &str) -> bool {
         self.is_restoring && self.sender().is_none_or(|sender| sender.grant.allows(Scope::Admin, Some(bucket)))
     }
@@ -76,12 +81,14 @@ impl Client {
         self.sender().is_none_or(|sender| sender.grant.has_bucket(bucket))
     }
 
-    /// Whether the client may know the keys of this bucket. A token that can only write, or is limited to single keys, may not.
+    /// Whether the client may know the keys of this bucket. A token that can only write, or is limited to single keys,
+    /// may not.
     pub(crate) fn sees_keys(&self, bucket: &str) -> bool {
-        self.sender().is_none_or(|sender| {
-            let allows = |scope| sender.grant.allows(scope, Some(bucket));
-            !sender.grant.single_keys && [Scope::Read, Scope::Admin, Scope::Backup].into_iter().any(allows)
-        })
+        let Some(sender) = self.sender() else { return true };
+        if sender.grant.single_keys {
+            return false;
+        }
+        [Scope::Read, Scope::Admin, Scope::Backup].into_iter().any(|scope| sender.grant.allows(scope, Some(bucket)))
     }
 
     /// Whether the client may know that a token of this name exists: it is its own, or it may list all tokens.
@@ -94,14 +101,15 @@ impl Client {
         self.sender().is_none_or(|sender| sender.grant.allows_backups())
     }
 
-    /// Whether this is an access token that has no other request in flight.
+    /// Whether the client has an access token, and that token has no other request in flight.
     pub(crate) fn has_one_request(&self) -> bool {
         self.sender().is_some_and(|sender| sender.in_flight.requests.load(Ordering::Relaxed) <= 1)
     }
 
     /// Returns a 401 if the access token was revoked or has expired during a long request.
     pub(crate) fn confirm(&self, state: &HttpState) -> Result<(), Problem> {
-        self.sender().map_or(Ok(()), |sender| state.service().access().confirm(sender)).map_err(invalid)
+        let Some(sender) = self.sender() else { return Ok(()) };
+        state.service().access().confirm(sender).map_err(invalid_token)
     }
 }
 
@@ -122,48 +130,67 @@ impl Audience for Client {
 /// Checks the access token of a request, and notes its sender for [`Client::of`].
 pub(crate) fn check(state: &HttpState, parts: &mut Parts, found: Found) -> Result<Client, Problem> {
     let need = found.need();
-    if !state.service().access().requires_tokens()
-        || need == Need::Nothing
-        || need == Need::Metrics && state.shared.public_metrics
-    {
+    if !needs_token(state, need) {
         return Ok(Client::ANYONE);
     }
-    let sender = sender(state, &parts.headers).map_err(|problem| match state.service().readiness() {
-        Readiness::Ready => problem,
+
+    let sender = match authenticate(state, &parts.headers) {
+        Ok(sender) => sender,
+        Err(problem) if matches!(state.service().readiness(), Readiness::Ready) => return Err(problem),
         // This node may not know all tokens yet.
-        _ => state.not_ready(),
-    })?;
+        Err(_) => return Err(state.not_ready()),
+    };
+
+    // The audit log names the sender even if the request is refused below.
     if let Some(audited) = parts.extensions.get::<Arc<AuditedRequest>>() {
         audited.set_sender(sender.clone());
     }
-    match need {
-        Need::Nothing | Need::Token | Need::Metrics => {}
-        Need::Bucket(scopes) => {
-            // The handler refuses a name that no bucket can have.
-            if let Some(bucket) = found.bucket(parts.uri.path()) {
-                scopes.iter().try_for_each(|scope| require(&sender, *scope, &bucket))?;
-            }
-        }
-        Need::Backups if sender.grant.allows_backups() => {}
-        Need::Backups => return Err(forbidden(&sender, Scope::Backup, "all buckets (*)")),
-        Need::Cluster if sender.grant.allows(Scope::Admin, None) => {}
-        Need::Cluster => return Err(forbidden(&sender, Scope::Admin, "all buckets (*)")),
-    }
+
+    check_scopes(&sender, need, found, parts)?;
     if sender.grant.single_keys && found.handler().is_some_and(Handler::covers_a_range) {
-        let name = &sender.name;
-        let detail =
-            format!("the access token {name} is limited to single keys: it cannot list, query, watch or bulk-delete");
-        return Err(Problem::new(Kind::Forbidden, detail));
+        return Err(limited_to_single_keys(&sender));
     }
+
     parts.extensions.insert(sender.clone());
     let client = Client { sender: Some(sender), ..Client::ANYONE };
     state.admit(Class::TokenRate, &client)?;
     Ok(client)
 }
 
-/// Whether the client of an open page may see what it says about other nodes and the disk.
+fn needs_token(state: &HttpState, need: Need) -> bool {
+    if !state.service().access().requires_tokens() {
+        return false;
+    }
+
+    match need {
+        Need::Nothing => false,
+        Need::Metrics => !state.shared.public_metrics,
+        Need::Token | Need::Bucket(_) | Need::Cluster | Need::Backups => true,
+    }
+}
+
+/// Returns a 403 unless the sender has the scopes that the route needs.
+fn check_scopes(sender: &Sender, need: Need, found: Found, parts: &Parts) -> Result<(), Problem> {
+    match need {
+        Need::Nothing | Need::Token | Need::Metrics => Ok(()),
+        Need::Bucket(scopes) => {
+            // The handler refuses a name that no bucket can have.
+            let Some(bucket) = found.bucket(parts.uri.path()) else { return Ok(()) };
+            for scope in scopes {
+                require(sender, *scope, &bucket)?;
+            }
+            Ok(())
+        }
+        Need::Backups if sender.grant.allows_backups() => Ok(()),
+        Need::Backups => Err(forbidden(sender, Scope::Backup, "all buckets (*)")),
+        Need::Cluster if sender.grant.allows(Scope::Admin, None) => Ok(()),
+        Need::Cluster => Err(forbidden(sender, Scope::Admin, "all buckets (*)")),
+    }
+}
+
+/// For a route that needs no token: whether its response may include details about other nodes and the disk.
 pub(crate) fn may_see_details(state: &HttpState, headers: &HeaderMap) -> bool {
-    !state.service().access().requires_tokens() || sender(state, headers).is_ok()
+    !state.service().access().requires_tokens() || authenticate(state, headers).is_ok()
 }
 
 /// Requires a scope for a bucket.
@@ -174,32 +201,50 @@ pub(crate) fn require(sender: &Sender, scope: Scope, bucket: &str) -> Result<(),
     Err(forbidden(sender, scope, &format!("the bucket {bucket}")))
 }
 
-fn sender(state: &HttpState, headers: &HeaderMap) -> Result<Arc<Sender>, Problem> {
-    state.service().access().sender(&token(headers)?).map_err(invalid)
+/// Looks up the access token of a request. Returns a 401 if it is missing or not valid.
+fn authenticate(state: &HttpState, headers: &HeaderMap) -> Result<Arc<Sender>, Problem> {
+    let token = token(headers)?;
+    state.service().access().sender(&token).map_err(invalid_token)
 }
 
-fn invalid(refused: TokenRefused) -> Problem {
+fn invalid_token(refused: TokenRefused) -> Problem {
     match refused {
         TokenRefused::Unknown => unauthorized("the access token is not valid"),
         TokenRefused::Expired => unauthorized("the access token has expired"),
     }
 }
 
-/// The token in `Authorization`: after `Bearer`, or as the password of `Basic`, with any name.
+/// The token in `Authorization`: after `Bearer`, or as the password of `Basic`, with any user name.
 pub(crate) fn token(headers: &HeaderMap) -> Result<Cow<'_, str>, Problem> {
-    const NEEDED: &str = "this request needs an access token: Authorization: Bearer TOKEN";
-    let mut sent = headers.get_all(AUTHORIZATION).iter();
-    let (Some(value), None) = (sent.next(), sent.next()) else { return Err(unauthorized(NEEDED)) };
-    let text = value.to_str().map_err(|_| unauthorized(NEEDED))?;
-    let (scheme, credentials) = text.split_once(' ').ok_or_else(|| unauthorized(NEEDED))?;
-    let credentials = credentials.trim();
-    if scheme.eq_ignore_ascii_case("bearer") {
-        return Ok(credentials.into());
+    find_token(headers).ok_or_else(|| unauthorized("this request needs an access token: Authorization: Bearer TOKEN"))
+}
+
+/// Returns `None` if `Authorization` is missing, repeated or malformed.
+fn find_token(headers: &HeaderMap) -> Option<Cow<'_, str>> {
+    let mut values = headers.get_all(AUTHORIZATION).iter();
+    let value = values.next()?;
+    if values.next().is_some() {
+        return None;
     }
-    let decoded = STANDARD.decode(credentials).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"));
-    let pair = decoded.and_then(|bytes| String::from_utf8(bytes).ok());
-    let password = pair.as_ref().and_then(|pair| pair.split_once(':')).map(|(_, password)| password.to_owned());
-    password.map(Cow::Owned).ok_or_else(|| unauthorized(NEEDED))
+
+    let (scheme, credentials) = value.to_str().ok()?.split_once(' ')?;
+    let credentials = credentials.trim();
+
+    if scheme.eq_ignore_ascii_case("bearer") {
+        Some(Cow::Borrowed(credentials))
+    } else if scheme.eq_ignore_ascii_case("basic") {
+        basic_password(credentials).map(Cow::Owned)
+    } else {
+        None
+    }
+}
+
+/// The password in the credentials of `Basic`, which are the base64 of `user:password`.
+fn basic_password(credentials: &str) -> Option<String> {
+    let bytes = STANDARD.decode(credentials).ok()?;
+    let text = String::from_utf8(bytes).ok()?;
+    let (_user, password) = text.split_once(':')?;
+    Some(password.to_owned())
 }
 
 fn unauthorized(why: &str) -> Problem {
@@ -207,8 +252,17 @@ fn unauthorized(why: &str) -> Problem {
     Problem::new(Kind::Unauthorized, why).header(WWW_AUTHENTICATE, schemes)
 }
 
+fn limited_to_single_keys(sender: &Sender) -> Problem {
+    let name = &sender.name;
+    let detail =
+        format!("the access token {name} is limited to single keys: it cannot list, query, watch or bulk-delete");
+    Problem::new(Kind::Forbidden, detail)
+}
+
+/// The 403 for a missing scope. `of` describes the buckets for which it is needed.
 fn forbidden(sender: &Sender, scope: Scope, of: &str) -> Problem {
-    let (name, scope) = (&sender.name, scope.name());
+    let name = &sender.name;
+    let scope = scope.name();
     let detail = format!("the access token {name} needs the scope {scope} for {of}");
     Problem::new(Kind::Forbidden, detail).member("scope", &scope)
 }

@@ -1,4 +1,12 @@
-//! Requests that the audit log notes: those that change members, buckets or access tokens, and deletes of many keys.
+//! Records requests in the audit log: changes of members, buckets and access tokens, administrators' reads of data, and
+//! deletes of many keys.
+//!
+//! 1. The router attaches an [`AuditedRequest`] to the request, and keeps an [`AuditNote`] that refers to it.
+//! 2. The check of the access token adds the sender, and the handler adds the body ([`note_body`]).
+//! 3. The router sets the status of the response, and drops the note, which writes the entry.
+//!
+//! Requests from *strangers*, clients without an administrator's rights, go to a file of their own. The log has a
+//! limited size, so they could otherwise push out the entries of administrators.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
@@ -12,13 +20,15 @@ use rondo_server::{AuditEntry, AuditFileKind, Scope, Sender, Service};
 const BODY_CHARS_MAX: usize = 2_000;
 /// Maximum length of a noted method and path, in characters.
 const ACTION_CHARS_MAX: usize = 400;
-/// The fields of a token that are noted.
+/// The fields that are recorded from the body of a request about a token. None of them holds its secret.
 const TOKEN_FIELDS: [&str; 6] = ["name", "scopes", "buckets", "expires", "limits", "grant"];
 
 /// Whether and why a route is audited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Audit {
+    /// The route is not audited.
     No,
+    /// An administrative change, such as that of a member or a bucket.
     Change,
     /// A change of an access token. Its body may have a secret.
     Token,
@@ -26,11 +36,12 @@ pub(crate) enum Audit {
     Read,
     /// A page of a backup.
     Page,
-    /// A delete of many keys. Its handler records it with its count, unless its token is refused.
+    /// A delete of many keys. Its handler writes the entry, with the number of keys. It is recorded here only if its
+    /// access token is refused.
     Range,
 }
 
-/// What is known of a request for an administrative action. It is an extension of the request, and handlers add to it.
+/// What is known so far about an audited request. It is an extension of the request, so that handlers can add to it.
 #[derive(Debug)]
 pub(crate) struct AuditedRequest {
     client: IpAddr,
@@ -41,12 +52,22 @@ pub(crate) struct AuditedRequest {
 }
 
 impl AuditedRequest {
-    /// Begins to note a request, if it is one for the audit log. Others do without, because it takes allocations.
+    /// Attaches the extension to a request, if its route is audited. Other requests are spared the allocations.
     pub(crate) fn begin<B>(request: &mut Request<B>, client: Option<SocketAddr>, kind: Audit) {
-        let Some(client) = client.filter(|_| kind != Audit::No) else { return };
-        let action = format!("{} {}", request.method(), request.uri().path()).chars().take(ACTION_CHARS_MAX).collect();
-        let (client, sender, body) = (client.ip().to_canonical(), OnceLock::new(), OnceLock::new());
-        request.extensions_mut().insert(Arc::new(Self { client, action, kind, sender, body }));
+        if kind == Audit::No {
+            return;
+        }
+        let Some(client) = client else { return };
+
+        let action = format!("{} {}", request.method(), request.uri().path());
+        let audited = Self {
+            client: client.ip().to_canonical(),
+            action: action.chars().take(ACTION_CHARS_MAX).collect(),
+            kind,
+            sender: OnceLock::new(),
+            body: OnceLock::new(),
+        };
+        request.extensions_mut().insert(Arc::new(audited));
     }
 
     /// The address of the client.
@@ -66,16 +87,20 @@ impl AuditedRequest {
 
     /// Who sent the request, for the event history: the name of its access token, or else the address of its client.
     pub(crate) fn by(&self) -> String {
-        self.sender().map_or_else(|| self.client.to_string(), |sender| format!("the token {}", sender.name))
+        match self.sender() {
+            Some(sender) => format!("the token {}", sender.name),
+            None => self.client.to_string(),
+        }
     }
 
     pub(crate) fn set_sender(&self, sender: Arc<Sender>) {
-        // Each request is checked once.
+        // The token of a request is checked only once, so the sender cannot have been set before.
         let _ = self.sender.set(sender);
     }
 }
 
-/// Adds an entry to the audit log when it is dropped. So a client that does not wait for the response leaves one too.
+/// Adds an entry to the audit log when it is dropped. A request is thus recorded even if its client disconnects without
+/// waiting for the response.
 pub(crate) struct AuditNote<'a> {
     pub(crate) request: Arc<AuditedRequest>,
     pub(crate) service: &'a Service,
@@ -84,53 +109,81 @@ pub(crate) struct AuditNote<'a> {
     pub(crate) status: Option<u16>,
 }
 
-impl Drop for AuditNote<'_> {
-    fn drop(&mut self) {
-        let Self { request, service, request_id, status } = self;
-        let sender = request.sender();
-        let is_noted = match request.kind {
+impl AuditNote<'_> {
+    /// Whether the request gets an entry. Call this only once, because it uses up the sender's turn for a backup page.
+    fn claims_entry(&self) -> bool {
+        let sender = self.request.sender();
+        match self.request.kind {
             Audit::No => false,
             Audit::Change | Audit::Token => true,
             Audit::Read => sender.is_some(),
-            Audit::Page => sender.is_some_and(|sender| sender.notes_page(service.now())),
-            Audit::Range => matches!(status, Some(401 | 403)),
-        };
-        if !is_noted {
+            // A backup has thousands of pages, so only one a minute is recorded.
+            Audit::Page => sender.is_some_and(|sender| sender.notes_page(self.service.now())),
+            Audit::Range => matches!(self.status, Some(401 | 403)),
+        }
+    }
+
+    /// The file that the entry goes to.
+    fn file(&self) -> AuditFileKind {
+        if !self.service.access().requires_tokens() {
+            return AuditFileKind::Admins;
+        }
+
+        let Some(sender) = self.request.sender() else { return AuditFileKind::Strangers };
+        if self.status == Some(403) {
+            return AuditFileKind::Strangers;
+        }
+
+        // A token with the scope `backup` is trusted only for its pages, whose entries are too few to push out those of
+        // administrators.
+        let is_backup_page = self.request.kind == Audit::Page && sender.grant.allows_backups();
+        let is_admin = sender.grant.scopes.contains(&Scope::Admin);
+        if is_admin || is_backup_page { AuditFileKind::Admins } else { AuditFileKind::Strangers }
+    }
+}
+
+impl Drop for AuditNote<'_> {
+    fn drop(&mut self) {
+        if !self.claims_entry() {
             return;
         }
-        // Only these entries of the scope `backup` are too few to push out those of administrators.
-        let copies = |sender: &Sender| request.kind == Audit::Page && sender.grant.allows_backups();
-        let is_trusted = |sender: &Sender| sender.grant.scopes.contains(&Scope::Admin) || copies(sender);
-        let is_admin = sender.is_some_and(is_trusted) && *status != Some(403);
-        let is_of_stranger = service.access().requires_tokens() && !is_admin;
-        service.access().audit(&AuditEntry {
+
+        let request = &self.request;
+        let file = self.file();
+        self.service.access().audit(&AuditEntry {
             client: &request.client.to_string(),
-            token: sender.map(|sender| &*sender.name),
+            token: request.sender().map(|sender| &*sender.name),
             action: &request.action,
             body: request.body.get().map_or("", String::as_str),
             range: "",
             deleted: None,
-            status: *status,
-            request_id,
-            file: if is_of_stranger { AuditFileKind::Strangers } else { AuditFileKind::Admins },
+            status: self.status,
+            request_id: self.request_id,
+            file,
         });
     }
 }
 
-/// Notes what a request for an administrative action asks for.
+/// Keeps the beginning of a request's body for its entry. Does nothing if the request is not audited.
 pub(crate) fn note_body(extensions: &Extensions, body: &Bytes) {
-    if let Some(audited) = extensions.get::<Arc<AuditedRequest>>() {
-        let text =
-            if audited.kind == Audit::Token { without_secrets(body).into() } else { String::from_utf8_lossy(body) };
-        let _ = audited.body.set(text.chars().take(BODY_CHARS_MAX).collect());
-    }
+    let Some(audited) = extensions.get::<Arc<AuditedRequest>>() else { return };
+
+    let text = match audited.kind {
+        Audit::Token => without_secrets(body).into(),
+        _ => String::from_utf8_lossy(body),
+    };
+    let _ = audited.body.set(text.chars().take(BODY_CHARS_MAX).collect());
 }
 
-/// Keeps the fields that cannot have the text of a token. In an invalid body, that text could be anywhere.
+/// Rebuilds a JSON body from only those fields that cannot hold a token's secret. Nothing is kept of an invalid body,
+/// because the secret could be anywhere in it.
 fn without_secrets(body: &Bytes) -> String {
     let fields = Json::new(body).fields().unwrap_or_default();
-    let kept = fields.iter().filter(|(name, _)| TOKEN_FIELDS.contains(&name.as_str()));
-    let kept: Vec<_> = kept.map(|(name, value)| format!("{name:?}:{}", String::from_utf8_lossy(value.raw()))).collect();
+    let kept: Vec<String> = fields
+        .iter()
+        .filter(|(name, _)| TOKEN_FIELDS.contains(&name.as_str()))
+        .map(|(name, value)| format!("{name:?}:{}", String::from_utf8_lossy(value.raw())))
+        .collect();
     format!("{{{}}}", kept.join(","))
 }
 

@@ -1,7 +1,11 @@
-//! The setting `allowed_hosts`, against DNS rebinding.
+//! Enforces the setting `allowed_hosts`, which protects against DNS rebinding:
 //!
-//! A web page can let its own name resolve to the address of a node. The browser then takes the node for the page's origin,
-//! and only `Host` shows the difference. Nothing tells such a request from that of another program, so all are checked.
+//! 1. A user opens an attacker's web page in a browser that can reach a node.
+//! 2. The attacker makes the page's host name resolve to the address of the node.
+//! 3. The browser now takes the node for the page's own origin, and lets the page send it any request.
+//!
+//! Only the name in `Host` gives such a request away. Nothing else tells it from the request of another program, so the
+//! router checks all requests.
 
 use std::net::Ipv4Addr;
 
@@ -9,34 +13,56 @@ use http::header::HOST;
 use http::request::Parts;
 use http::uri::Authority;
 
-use crate::problem::{Kind, Problem};
+use crate::problem::{Kind, Problem, excerpt};
 
 /// Refuses a request for a name that is not allowed. An empty list allows all.
 pub(crate) fn check(allowed: &[String], parts: &Parts) -> Result<(), Problem> {
     if allowed.is_empty() {
         return Ok(());
     }
-    // HTTP/2 has the name in the target.
-    let target = parts.uri.authority().map(|authority| authority.as_str().as_bytes());
-    let mut sent = target.into_iter().chain(parts.headers.get(HOST).map(|host| host.as_bytes()));
-    let is_known = |sent: &[u8]| Authority::try_from(sent).is_ok_and(|authority| is_allowed(allowed, authority.host()));
-    let Some(unknown) = sent.find(|sent| !sent.is_empty() && !is_known(sent)) else { return Ok(()) };
-    let host: String = String::from_utf8_lossy(unknown).chars().take(100).collect();
+
+    // HTTP/2 has the name in the URI.
+    if let Some(authority) = parts.uri.authority() {
+        check_authority(allowed, authority.as_str().as_bytes())?;
+    }
+    if let Some(host) = parts.headers.get(HOST) {
+        check_authority(allowed, host.as_bytes())?;
+    }
+    Ok(())
+}
+
+/// Checks a host name with an optional port.
+fn check_authority(allowed: &[String], sent: &[u8]) -> Result<(), Problem> {
+    if sent.is_empty() || Authority::try_from(sent).is_ok_and(|authority| is_allowed(allowed, authority.host())) {
+        return Ok(());
+    }
+
+    let host = excerpt(&String::from_utf8_lossy(sent));
     let detail = format!("{host:?} is not in this node's allowed_hosts setting (RONDO_ALLOWED_HOSTS)");
     Err(Problem::new(Kind::UnknownHost, detail).naming("Host", &host))
 }
 
-/// No public name server answers for an address, or for a name without a dot.
 fn is_allowed(allowed: &[String], host: &str) -> bool {
-    if !host.contains('.') || host.starts_with('[') || host.parse::<Ipv4Addr>().is_ok() {
+    // No public name server answers for an IP address or for a name without a dot, so these cannot be rebound.
+    let is_ip_address = host.starts_with('[') || host.parse::<Ipv4Addr>().is_ok();
+    if is_ip_address || !host.contains('.') {
         return true;
     }
-    let plain = |name: &str| name.trim_end_matches('.').to_ascii_lowercase();
-    let host = plain(host);
-    allowed
-        .iter()
-        .map(|name| plain(name))
-        .any(|name| name.strip_prefix('*').map_or(host == name, |end| host.ends_with(end)))
+
+    let host = normalised(host);
+    allowed.iter().any(|pattern| matches_pattern(&host, &normalised(pattern)))
+}
+
+/// A pattern is a whole name, or `*` and the end of a name.
+fn matches_pattern(host: &str, pattern: &str) -> bool {
+    match pattern.strip_prefix('*') {
+        Some(suffix) => host.ends_with(suffix),
+        None => host == pattern,
+    }
+}
+
+fn normalised(name: &str) -> String {
+    name.trim_end_matches('.').to_ascii_lowercase()
 }
 
 #[cfg(test)]

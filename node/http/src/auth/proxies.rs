@@ -1,4 +1,7 @@
-//! What a node does about the caches and proxies between it and a client (`docs/guides/proxies.md`).
+//! Guards against the caches and proxies between a client and a node (`docs/guides/proxies.md`).
+//!
+//! A cache could serve a stale value, and a proxy that normalises paths could send a request to the wrong key. The
+//! router calls both functions.
 
 use http::header::{CACHE_CONTROL, VARY};
 use http::request::Parts;
@@ -8,7 +11,8 @@ use percent_encoding::percent_decode;
 use crate::problem::{Kind, Problem};
 use crate::request::path::ArrivedUri;
 
-/// The path as the client has sent it. The name does not begin with `Rondo-`, because earlier releases would refuse that.
+/// A header in which a client repeats the path that it has sent. The name does not begin with `Rondo-`, because earlier
+/// releases would refuse it as unknown.
 const SENT_PATH: HeaderName = HeaderName::from_static("x-rondo-path");
 
 /// Keeps the response to a read out of all caches.
@@ -20,10 +24,16 @@ pub(crate) fn forbid_caching(headers: &mut HeaderMap) {
     headers.append(VARY, const { HeaderValue::from_static("Accept") });
 }
 
-/// Refuses a request whose path a proxy has normalised. `a//b` and `x/../a/b` are other keys than `a/b`.
+/// Refuses a request whose path differs from the one in `X-Rondo-Path`. A proxy may turn `a//b` or `x/../a/b` into
+/// `a/b`, but these are three different keys.
 pub(crate) fn check_path(parts: &Parts) -> Result<(), Problem> {
     let Some(sent) = parts.headers.get(SENT_PATH) else { return Ok(()) };
-    let arrived = parts.extensions.get().map_or(&parts.uri, |ArrivedUri(uri)| uri);
+
+    // The router may have removed a trailing slash, which is not the proxy's doing.
+    let arrived = match parts.extensions.get() {
+        Some(ArrivedUri(uri)) => uri,
+        None => &parts.uri,
+    };
     if percent_decode(sent.as_bytes()).eq(percent_decode(arrived.path().as_bytes())) {
         return Ok(());
     }
