@@ -1,4 +1,14 @@
-//! The parts of a request: path, parameters, headers and body.
+//! Parses and checks the parts of a request, for the router and the handlers.
+//!
+//! A part that is invalid becomes a [`Problem`](crate::problem::Problem) that names it (Y2).
+//!
+//! - The URI: `path`, `query`, and the `cursor` of a listing. `guesses` has advice for URIs that are refused.
+//! - Options such as R and W: `params`. `aliases` translates other spellings of their headers.
+//! - Conditions: `conditions`, `read_conditions`, `field_conditions` and `unmodified_since`.
+//! - The body: `body`, `json_body`, `digests`, and the `metadata` that is stored with a value.
+//! - Headers that the router deals with: `rare_headers`, `write_headers`, `min_version` and `restoring`.
+//! - The form of the response: `content_negotiation`, `range` and `representation_headers`.
+//! - `retry` retries the steps of a long request.
 
 pub(crate) mod aliases;
 pub(crate) mod body;

@@ -1,7 +1,11 @@
 //! Translates other spellings of the `Rondo-…` headers, so that handlers see only Rondo's own.
 //!
-//! Earlier releases ignored these headers, so programs may send them with any value and on any route. One that the handler
-//! would refuse is therefore not translated, but is a [`Mistake`].
+//! An *alias* is a header such as `X-Rondo-W` or `Write-Quorum`. It stands for an *option*, here `w`, whose *canonical*
+//! header is `Rondo-W`. `names` recognises aliases. The router calls [`translate`] before it checks a request.
+//!
+//! Earlier releases ignored these headers, so programs may send them with any value and on any route, and must keep
+//! working. An alias is therefore translated only if the handler would accept the result. Otherwise it is a
+//! [`Mistake`]: the client gets a warning, and only a strict bucket refuses the request.
 
 mod names;
 
@@ -28,37 +32,33 @@ const NAME_BYTES_MAX: usize = 64;
 /// What to send instead of a header that cannot be obeyed.
 type Advice = String;
 
+/// The translation of one request's aliases.
 struct Translation<'a> {
     state: &'a HttpState,
     parts: &'a Parts,
     found: Found,
     route: &'static Route,
-    /// The `Rondo-…` headers that the aliases so far stand for.
+    /// The canonical headers for the aliases that have been translated so far.
     added: HeaderMap,
 }
 
 /// Adds the `Rondo-…` header for each alias that can be obeyed, and notes a mistake for each other one.
 pub(crate) fn translate(state: &HttpState, parts: &mut Parts, found: Found) {
     let Ok(route) = found.route(parts.uri.path()) else { return };
-    let sent = parts.headers.iter().filter(|(_, value)| !value.is_empty());
-    let mut aliases =
-        Vec::from_iter(sent.filter_map(|(name, value)| Some((Meaning::of(name, &parts.method)?, name, value))));
-    aliases.sort_by_key(|(meaning, ..)| *meaning);
+    let aliases = aliases_by_precedence(parts);
 
     let mut translation = Translation { state, parts, found, route, added: HeaderMap::new() };
     let mut mistakes = Vec::new();
     for (meaning, name, value) in aliases {
-        // Clients often send the same headers with every request. Only those on data can be misled by that.
+        // Clients often send the same headers with every request. An ignored header can mislead them only on a route
+        // that reads, writes or watches keys.
         if let Err(advice) = translation.add(meaning, value)
             && route.is_of_data()
         {
-            let name = title(name).chars().take(NAME_BYTES_MAX).collect();
-            mistakes.push(match meaning {
-                Meaning::S3Metadata(_) | Meaning::CopySource => Mistake::IgnoredS3Header { name, advice },
-                _ => Mistake::IgnoredHeader { name, advice },
-            });
+            mistakes.push(ignored_header(meaning, name, advice));
         }
     }
+
     let Translation { added, .. } = translation;
     parts.headers.extend(added);
     for mistake in mistakes {
@@ -66,42 +66,83 @@ pub(crate) fn translate(state: &HttpState, parts: &mut Parts, found: Found) {
     }
 }
 
-impl Translation<'_> {
-    fn add(&mut self, meaning: Meaning<'_>, value: &HeaderValue) -> Result<(), Advice> {
-        let option = meaning.option();
-        if let Meaning::Standard(name) = meaning {
-            return if self.parts.headers.contains_key(name) { Ok(()) } else { Err("omit the X- prefix".into()) };
+/// The aliases in a request that have a value. If two stand for the same option, the one that wins comes first.
+fn aliases_by_precedence(parts: &Parts) -> Vec<(Meaning<'_>, &HeaderName, &HeaderValue)> {
+    let mut aliases = Vec::new();
+    for (name, value) in &parts.headers {
+        if !value.is_empty()
+            && let Some(meaning) = Meaning::of(name, &parts.method)
+        {
+            aliases.push((meaning, name, value));
         }
-        if meaning == Meaning::CopySource {
-            return Err("Rondo stores the body of the request, so read the source and send its value".into());
+    }
+
+    aliases.sort_by_key(|(meaning, ..)| *meaning);
+    aliases
+}
+
+fn ignored_header(meaning: Meaning<'_>, name: &HeaderName, advice: Advice) -> Mistake {
+    let name = title(name).chars().take(NAME_BYTES_MAX).collect();
+    match meaning {
+        Meaning::S3Metadata(_) | Meaning::CopySource => Mistake::IgnoredS3Header { name, advice },
+        _ => Mistake::IgnoredHeader { name, advice },
+    }
+}
+
+impl Translation<'_> {
+    /// Translates one alias, or skips it if that cannot mislead the client. Fails if the alias cannot be obeyed.
+    fn add(&mut self, meaning: Meaning<'_>, value: &HeaderValue) -> Result<(), Advice> {
+        // These aliases have no `Rondo-…` header to be translated to.
+        match meaning {
+            Meaning::Standard(name) if self.parts.headers.contains_key(name) => return Ok(()),
+            Meaning::Standard(_) => return Err("omit the X- prefix".into()),
+            Meaning::CopySource => {
+                return Err("Rondo stores the body of the request, so read the source and send its value".into());
+            }
+            _ => {}
         }
 
-        let own = HeaderName::try_from(format!("rondo-{option}")).map_err(|error| error.to_string())?;
-        if self.is_overridden(meaning, &own) || self.is_irrelevant(option) {
+        let option = meaning.option();
+        let canonical = HeaderName::try_from(format!("rondo-{option}")).map_err(|error| error.to_string())?;
+        if self.is_overridden(meaning, &canonical) || self.is_irrelevant(option) {
             return Ok(());
         }
+
         self.check_route(option)?;
         if let Meaning::Similar(_) | Meaning::S3Metadata(_) = meaning {
-            return Err(format!("send {} instead", title(&own)));
+            return Err(format!("send {} instead", title(&canonical)));
         }
-        let value = if matches!(option, "r" | "w") { level(value) } else { value.clone() };
-        match self.added.get(&own) {
-            Some(earlier) if *earlier == value => return Ok(()),
-            Some(_) => return Err(format!("it conflicts with another header, so send only {}", title(&own))),
-            None => self.check_value(option, &own, &value)?,
+
+        let value = if matches!(option, "r" | "w") { translate_level(value) } else { value.clone() };
+        if let Some(earlier) = self.added.get(&canonical) {
+            if *earlier == value {
+                return Ok(());
+            }
+            return Err(format!("it conflicts with another header, so send only {}", title(&canonical)));
         }
-        self.added.insert(own, value);
+
+        self.check_value(option, &canonical, &value)?;
+        self.added.insert(canonical, value);
         Ok(())
     }
 
-    /// Whether the request also sets the option in Rondo's own way.
-    fn is_overridden(&self, meaning: Meaning<'_>, own: &HeaderName) -> bool {
-        let has_header = |name: &str| self.parts.headers.get_all(name).iter().any(|value| !value.is_empty());
-        let mut parameters =
-            self.parts.uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
+    /// Whether the request also sets the option in a way that takes precedence: by its canonical header, by a query
+    /// parameter, or by `X-Rondo-…`.
+    fn is_overridden(&self, meaning: Meaning<'_>, canonical: &HeaderName) -> bool {
+        let query = self.parts.uri.query().unwrap_or_default();
+        let mut parameters = query.split('&').filter_map(|pair| pair.split_once('='));
         let has_parameter = parameters.any(|(name, _)| name == meaning.option());
-        let has_prefixed = !matches!(meaning, Meaning::Prefixed(_)) && has_header(&format!("x-{own}"));
-        has_header(own.as_str()) || has_parameter || has_prefixed
+
+        // `X-Rondo-…` must not override itself.
+        let is_prefixed = matches!(meaning, Meaning::Prefixed(_));
+        let has_prefixed = !is_prefixed && self.has_header(&format!("x-{canonical}"));
+
+        self.has_header(canonical.as_str()) || has_parameter || has_prefixed
+    }
+
+    /// Whether the request has this header with a value.
+    fn has_header(&self, name: &str) -> bool {
+        self.parts.headers.get_all(name).iter().any(|value| !value.is_empty())
     }
 
     /// Whether the request does nothing that the option could apply to.
@@ -134,48 +175,65 @@ impl Translation<'_> {
     }
 
     /// Checks that the handler would accept this value.
-    fn check_value(&self, option: &str, own: &HeaderName, value: &HeaderValue) -> Result<(), Advice> {
+    fn check_value(&self, option: &str, canonical: &HeaderName, value: &HeaderValue) -> Result<(), Advice> {
         let text = value.to_str().unwrap_or_default();
-        let require = |is_valid, what| if is_valid { Ok(()) } else { Err(format!("send {what} in {}", title(own))) };
-        match option {
-            "cluster" => {
-                require(text.len() == CLUSTER_ID_DIGITS && u128::from_str_radix(text, 16).is_ok(), "a cluster id")
-            }
-            "min-version" => require(text.parse().map(ClusterVersion).is_ok(), "a number"),
-            "restoring" => require(rondo_text::boolean(text).is_some(), "true or false"),
-            "by" => require((1..=NAME_BYTES_MAX).contains(&text.len()) && !text.contains('\t'), "a short name"),
-            "context" => require(self.is_context(text), "the context from a response for this key"),
-            "ttl" if rondo_text::is_word(text, NO_TTL) => {
-                let version = self.state.service().view().map(|view| view.cluster_version());
-                require(version >= Some(ClusterVersion::RICH_UPDATES), "a duration")
-            }
-            _ => self.parse(own, value).map_err(|problem| problem.detail().to_owned()),
+        let (is_valid, expected) = match option {
+            "cluster" => (is_cluster_id(text), "a cluster id"),
+            "min-version" => (text.parse().map(ClusterVersion).is_ok(), "a number"),
+            "restoring" => (rondo_text::boolean(text).is_some(), "true or false"),
+            "by" => (is_short_name(text), "a short name"),
+            "context" => (self.is_context(text), "the context from a response for this key"),
+            "ttl" if rondo_text::is_word(text, NO_TTL) => (self.supports_no_ttl(), "a duration"),
+            _ => return self.parse(canonical, value).map_err(|problem| problem.detail().to_owned()),
+        };
+
+        if is_valid { Ok(()) } else { Err(format!("send {expected} in {}", title(canonical))) }
+    }
+
+    /// Whether the cluster version is high enough for the TTL `none`.
+    fn supports_no_ttl(&self) -> bool {
+        self.state.service().view().is_some_and(|view| view.cluster_version() >= ClusterVersion::RICH_UPDATES)
+    }
+
+    /// Whether the text is a valid context for the key in the request's path.
+    fn is_context(&self, text: &str) -> bool {
+        let key = path::key(self.found.rest(self.parts.uri.path()));
+        let tokens = self.state.service().tokens();
+        match (key, tokens) {
+            (Ok(key), Some(tokens)) => tokens.open_with_seen_fields(&key, text).is_ok(),
+            _ => false,
         }
     }
 
-    fn is_context(&self, text: &str) -> bool {
-        let key = path::key(self.found.rest(self.parts.uri.path())).ok();
-        key.zip(self.state.service().tokens())
-            .is_some_and(|(key, tokens)| tokens.open_with_seen_fields(&key, text).is_ok())
-    }
+    /// Reads the header as the handler would, only to see whether that fails.
+    fn parse(&self, canonical: &HeaderName, value: &HeaderValue) -> Result<(), Problem> {
+        let mut headers = HeaderMap::from_iter([(canonical.clone(), value.clone())]);
 
-    /// Reads the header as the handler would.
-    fn parse(&self, own: &HeaderName, value: &HeaderValue) -> Result<(), Problem> {
-        let mut headers = HeaderMap::from_iter([(own.clone(), value.clone())]);
-        if own.as_str().starts_with("rondo-meta-") {
+        if canonical.as_str().starts_with("rondo-meta-") {
             // The limits are on all metadata together.
             headers.extend(self.parts.headers.clone());
             headers.extend(self.added.clone());
-            return metadata(&headers, &headers).map(drop);
+            metadata(&headers, &headers)?;
+            return Ok(());
         }
-        let bucket = self.found.bucket(self.parts.uri.path()).map(|name| self.state.service().bucket(&name));
-        let bucket = bucket.unwrap_or_default();
-        RondoHeaders::read(&headers)?.request_options(&Query::default(), &bucket, self.state.limits()).map(drop)
+
+        let bucket_name = self.found.bucket(self.parts.uri.path());
+        let bucket = bucket_name.map(|name| self.state.service().bucket(&name)).unwrap_or_default();
+        RondoHeaders::read(&headers)?.request_options(&Query::default(), &bucket, self.state.limits())?;
+        Ok(())
     }
 }
 
-/// Translates the levels of Cassandra and MongoDB that have an exact equivalent.
-fn level(value: &HeaderValue) -> HeaderValue {
+fn is_cluster_id(text: &str) -> bool {
+    text.len() == CLUSTER_ID_DIGITS && u128::from_str_radix(text, 16).is_ok()
+}
+
+fn is_short_name(text: &str) -> bool {
+    (1..=NAME_BYTES_MAX).contains(&text.len()) && !text.contains('\t')
+}
+
+/// Translates the consistency levels of Cassandra and MongoDB that have an exact equivalent.
+fn translate_level(value: &HeaderValue) -> HeaderValue {
     match &*rondo_text::word(value.to_str().unwrap_or_default()) {
         "two" => HeaderValue::from_static("2"),
         "three" => HeaderValue::from_static("3"),

@@ -1,4 +1,7 @@
-//! Reads request bodies, with limits for size and time and with one copy at most.
+//! Reads the body of a request into memory for its handler, with one copy at most.
+//!
+//! A body arrives in *pieces*, the data frames that hyper passes on. Three limits keep a client from holding the node's
+//! resources (Y3): the size of the body, the pause between two pieces, and a deadline for the whole upload.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -32,79 +35,111 @@ impl<B: Body<Data = Bytes, Error: std::fmt::Display> + Unpin> Upload for B {}
 /// Without this limit, a client that sends a byte now and then could hold its connection for days.
 pub(crate) const PAUSES_MAX: u32 = 10;
 pub(crate) const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
-/// Maximum number of bytes that an announced length counts for. The rest counts as it arrives, so that a client that
-/// announces much and sends little does not keep others out.
+
+/// How many bytes of an announced length are charged to the upload's permit in advance. The rest is charged as it
+/// arrives, so that a client that announces much and sends little does not keep others out.
 const ANNOUNCED_MAX: usize = 4 << 20;
-/// From this size on, a body of unknown length gets room for its limit. Unused room takes no memory, but each buffer that
-/// is outgrown stays resident for a while.
+
+/// The buffer for a body of unknown length grows by doubling up to this size, and then straight to the size limit.
+/// Unused capacity takes no memory, whereas each buffer that is outgrown stays resident for a while.
 const DOUBLING_MAX: usize = 1 << 20;
-/// Maximum size of a body that says nothing.
+
+/// How many bytes are read from the body of a request that takes none. This is enough for a placeholder such as `null`.
 const UNUSED_BYTES_MAX: usize = 16;
 
 /// Reads the whole body. A single piece is returned without a copy. Several pieces are joined in one buffer.
+///
+/// The bytes are charged to `held`, the permit that counts them against the node's limit on uploads in flight.
 pub(crate) async fn collect<B: Upload>(body: &mut B, limits: BodyLimits, held: &mut Permit) -> Result<Bytes, Problem> {
-    let declared = body.size_hint().exact();
-    let declared = usize::try_from(declared.unwrap_or(0)).unwrap_or(usize::MAX);
-    check_length(declared, limits.bytes_max)?;
-    held.grow_to(declared.min(ANNOUNCED_MAX))?;
+    // This is 0 if the client has not announced a length.
+    let announced = body.size_hint().exact().unwrap_or(0);
+    let announced = usize::try_from(announced).unwrap_or(usize::MAX);
+    check_length(announced, limits.bytes_max)?;
+    held.grow_to(announced.min(ANNOUNCED_MAX))?;
+
+    // `joined` stays empty until a second piece arrives. From then on it has all pieces, including the first.
     let mut first = Bytes::new();
-    let mut all = BytesMut::new();
-    let mut over_at = Instant::now() + limits.stall * PAUSES_MAX;
-    while let Some(piece) = next(body, &mut over_at, limits.stall).await? {
-        over_at += Duration::from_micros(piece.len() as u64 * 1_000_000 / BYTES_PER_SECOND_MIN);
-        let bytes = first.len().max(all.len()) + piece.len();
-        check_length(bytes, limits.bytes_max)?;
-        held.grow_to(bytes)?;
-        if declared == 0 && bytes > DOUBLING_MAX {
-            all.reserve(limits.bytes_max - all.len());
+    let mut joined = BytesMut::new();
+    let mut deadline = Instant::now() + limits.stall * PAUSES_MAX;
+
+    while let Some(piece) = next_piece(body, &mut deadline, limits.stall).await? {
+        // Each piece extends the deadline by the time that it would take at the slowest allowed rate.
+        deadline += Duration::from_micros(piece.len() as u64 * 1_000_000 / BYTES_PER_SECOND_MIN);
+
+        let received = first.len().max(joined.len()) + piece.len();
+        check_length(received, limits.bytes_max)?;
+        held.grow_to(received)?;
+
+        if announced == 0 && received > DOUBLING_MAX {
+            joined.reserve(limits.bytes_max - joined.len());
         }
-        match (first.is_empty(), all.is_empty()) {
-            (true, true) => first = piece,
-            (false, true) => {
-                all.reserve(declared.max(bytes));
-                all.extend_from_slice(&first);
-                all.extend_from_slice(&piece);
-            }
-            _ => all.extend_from_slice(&piece),
+
+        if !joined.is_empty() {
+            joined.extend_from_slice(&piece);
+        } else if first.is_empty() {
+            first = piece;
+        } else {
+            joined.reserve(announced.max(received));
+            joined.extend_from_slice(&first);
+            joined.extend_from_slice(&piece);
         }
     }
-    Ok(if all.is_empty() { first } else { all.freeze() })
+
+    Ok(if joined.is_empty() { first } else { joined.freeze() })
 }
 
-/// The next piece that is not empty. Trailers are skipped.
-async fn next<B: Upload>(body: &mut B, over_at: &mut Instant, stall: Duration) -> Result<Option<Bytes>, Problem> {
-    let mut until = None;
+/// Returns the next piece that is not empty, or `None` at the end of the body. Waits for at most `stall`, and not
+/// beyond the `deadline` of the whole upload.
+async fn next_piece<B: Upload>(
+    body: &mut B,
+    deadline: &mut Instant,
+    stall: Duration,
+) -> Result<Option<Bytes>, Problem> {
+    // This is set when the first wait begins, so that empty frames do not restart the timeout.
+    let mut wait_until = None;
+
     while !body.is_end_stream() {
-        let frame = match frame_at_hand(body).await {
+        let frame = match frame_if_arrived(body).await {
             Poll::Ready(frame) => frame,
             Poll::Pending => {
-                let until = *until.get_or_insert_with(|| (*over_at).min(Instant::now() + stall));
-                let left = until.saturating_duration_since(Instant::now());
-                Box::pin(client_timeout(left, body.frame())).await.ok_or_else(stalled)?
+                let until = *wait_until.get_or_insert_with(|| (*deadline).min(Instant::now() + stall));
+                let time_left = until.saturating_duration_since(Instant::now());
+                Box::pin(client_timeout(time_left, body.frame())).await.ok_or_else(stalled)?
             }
         };
-        match frame.transpose().map_err(|error| cut(&error))?.map(Frame::into_data) {
-            None => return Ok(None),
-            Some(Ok(piece)) if !piece.is_empty() => {
-                // A wait outlasts its limit only if this node has paused, which does not count against the client.
-                *over_at += until.map_or(Duration::ZERO, |until| until.elapsed());
-                return Ok(Some(piece));
-            }
-            Some(_) => {}
+        let Some(frame) = frame else { return Ok(None) };
+        let frame = frame.map_err(|error| incomplete(&error))?;
+
+        // A frame without data has trailers, which are skipped.
+        let Ok(piece) = frame.into_data() else { continue };
+        if piece.is_empty() {
+            continue;
         }
+
+        // A wait outlasts its limit only if this node has paused, which does not count against the client.
+        if let Some(until) = wait_until {
+            *deadline += until.elapsed();
+        }
+        return Ok(Some(piece));
     }
     Ok(None)
 }
 
-/// Returns a frame that has arrived already, so that it needs no timer. hyper passes one on only after it was asked for it.
-async fn frame_at_hand<B: Upload>(body: &mut B) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
-    let mut has_asked = false;
-    poll_fn(|context| match Pin::new(&mut *body).poll_frame(context) {
-        Poll::Pending if !std::mem::replace(&mut has_asked, true) => {
-            context.waker().wake_by_ref();
-            Poll::Pending
+/// Returns the next frame if it has arrived already, so that it needs no timer.
+///
+/// hyper passes a frame on only after it has been asked for one. So if the first poll finds nothing, this yields once
+/// to let hyper run, and polls again.
+async fn frame_if_arrived<B: Upload>(body: &mut B) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+    let mut has_yielded = false;
+    poll_fn(|context| {
+        let polled = Pin::new(&mut *body).poll_frame(context);
+        if polled.is_ready() || has_yielded {
+            return Poll::Ready(polled);
         }
-        frame => Poll::Ready(frame),
+
+        has_yielded = true;
+        context.waker().wake_by_ref();
+        Poll::Pending
     })
     .await
 }
@@ -114,15 +149,17 @@ fn stalled() -> Problem {
     problem.outcome(rondo_coordinator::Outcome::NotApplied).closing()
 }
 
-fn cut(error: &impl std::fmt::Display) -> Problem {
+fn incomplete(error: &impl std::fmt::Display) -> Problem {
     Problem::new(Kind::BadRequest, format!("the body is incomplete or malformed: {error}; nothing was written"))
         .closing()
 }
 
 /// Returns a 413 if a body is too long.
 pub(crate) fn check_length(bytes: usize, bytes_max: usize) -> Result<(), Problem> {
-    let detail = || format!("the body exceeds the limit of {bytes_max} bytes");
-    if bytes > bytes_max { Err(Problem::new(Kind::ValueTooLarge, detail())) } else { Ok(()) }
+    if bytes > bytes_max {
+        return Err(Problem::new(Kind::ValueTooLarge, format!("the body exceeds the limit of {bytes_max} bytes")));
+    }
+    Ok(())
 }
 
 /// [`collect`] for small bodies, which do not count as uploads in flight.
@@ -130,20 +167,24 @@ pub(crate) async fn collect_small<B: Upload>(body: &mut B, limits: BodyLimits) -
     collect(body, limits, &mut Permit::Free).await
 }
 
-/// Reads the body of a request that takes none, and refuses it unless it [says nothing](check_unused).
+/// Reads the body of a request that takes none, and refuses it unless it is [empty or a placeholder](check_unused).
 pub(crate) async fn refuse<B: Upload>(body: &mut B, stall: Duration) -> Result<(), Problem> {
     match collect_small(body, BodyLimits { bytes_max: UNUSED_BYTES_MAX, stall }).await {
-        Err(problem) if problem.kind() == Kind::ValueTooLarge => Err(unused()),
-        read => check_unused(&read?),
+        Ok(bytes) => check_unused(&bytes),
+        Err(problem) if problem.kind() == Kind::ValueTooLarge => Err(unexpected_body()),
+        Err(problem) => Err(problem),
     }
 }
 
-/// Refuses a body that would be ignored. Some libraries send `{}` or `null` if their caller gives them none.
+/// Refuses a body that would be ignored. Some libraries send `{}` or `null` if their caller gives them no body.
 fn check_unused(body: &[u8]) -> Result<(), Problem> {
-    if matches!(body.trim_ascii(), b"" | b"{}" | b"null") { Ok(()) } else { Err(unused()) }
+    match body.trim_ascii() {
+        b"" | b"{}" | b"null" => Ok(()),
+        _ => Err(unexpected_body()),
+    }
 }
 
-fn unused() -> Problem {
+fn unexpected_body() -> Problem {
     Problem::new(Kind::BadRequest, "this request accepts only parameters and headers, not a body; nothing was done")
 }
 

@@ -1,4 +1,13 @@
-//! The conditions of a write (`If-Match`, `If-None-Match`), and what its response contains (`Prefer`).
+//! Turns `If-Match` and `If-None-Match` into the [`Condition`] of a request. Also reads `Prefer`, which says what the
+//! response to a write contains.
+//!
+//! | value | in `If-Match` | in `If-None-Match` of a PUT |
+//! |---|---|---|
+//! | `*` | the key must exist | the key must not exist |
+//! | [`ABSENT_ETAG`], the ETag of a key without a value | the key must not exist | the key must exist |
+//! | a list of ETags | the key must have one of them | refused |
+//!
+//! `read_conditions` handles the `If-None-Match` of a read.
 
 use http::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderValue};
@@ -14,7 +23,8 @@ pub(crate) const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("prefe
 /// The supported value of `Prefer` (RFC 7240).
 pub(crate) const REPRESENTATION: &str = "return=representation";
 
-/// The preconditions of a request (RFC 9110, section 13), as sent in headers or in a line of a batch.
+/// The preconditions of a request (RFC 9110, section 13), as sent in headers or in a line of a batch. Each entry is the
+/// unparsed value of one header, and may be a comma-separated list.
 #[derive(Debug, Default)]
 pub(crate) struct Preconditions<'a> {
     pub(crate) if_match: SmallVec<&'a str, 1>,
@@ -26,7 +36,10 @@ impl<'a> Preconditions<'a> {
         if headers.is_empty() {
             return Ok(Self::default());
         }
-        Ok(Self { if_match: texts(headers, &IF_MATCH)?, if_none_match: texts(headers, &IF_NONE_MATCH)? })
+
+        let if_match = header_texts(headers, &IF_MATCH)?;
+        let if_none_match = header_texts(headers, &IF_NONE_MATCH)?;
+        Ok(Self { if_match, if_none_match })
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -35,12 +48,13 @@ impl<'a> Preconditions<'a> {
 
     /// The condition of a PUT. It can have only one.
     pub(crate) fn of_put(&self) -> Result<Option<Condition>, Problem> {
-        match (self.if_match()?, self.if_none_match()?) {
-            (Some(_), Some(_)) => {
-                Err(refused(&IF_NONE_MATCH, &self.if_none_match, "If-Match or If-None-Match, not both"))
-            }
-            (one, other) => Ok(one.or(other)),
+        let if_match = self.if_match()?;
+        let if_none_match = self.if_none_match()?;
+
+        if if_match.is_some() && if_none_match.is_some() {
+            return Err(refused(&IF_NONE_MATCH, &self.if_none_match, "If-Match or If-None-Match, not both"));
         }
+        Ok(if_match.or(if_none_match))
     }
 
     /// The condition of a DELETE or a PATCH. `If-None-Match` is refused, because neither has an effect on a key that
@@ -60,103 +74,134 @@ impl<'a> Preconditions<'a> {
         self.if_match_among(|etag| !etag.starts_with("W/"))
     }
 
+    /// The condition in the `If-None-Match` of a PUT.
     fn if_none_match(&self) -> Result<Option<Condition>, Problem> {
         match &self.if_none_match[..] {
             [] => Ok(None),
-            values if elements(values).eq(["*"]) => Ok(Some(Condition::Absent)),
-            values if names_absence(values) => Ok(Some(Condition::Present)),
-            _ => Err(malformed(&IF_NONE_MATCH, &self.if_none_match, "* on a write (create only)")),
+            values if is_only_star(values) => Ok(Some(Condition::Absent)),
+            values if is_only_absent_etag(values) => Ok(Some(Condition::Present)),
+            values => Err(malformed(&IF_NONE_MATCH, values, "* on a write (create only)")),
         }
     }
 
+    /// The condition in the `If-Match` of a write.
     fn if_match(&self) -> Result<Option<Condition>, Problem> {
         self.if_match_among(|_| true)
     }
 
-    /// The condition in `If-Match`, with those of its ETags that `can_match`.
+    /// The condition in `If-Match`. ETags for which `can_match` is false are left out of it.
     fn if_match_among(&self, can_match: fn(&str) -> bool) -> Result<Option<Condition>, Problem> {
         match &self.if_match[..] {
-            [] => return Ok(None),
-            values if elements(values).eq(["*"]) => return Ok(Some(Condition::Present)),
-            values if names_absence(values) => return Ok(Some(Condition::Absent)),
-            _ => {}
-        }
-        let allowed = || format!("* or 1 to {} ETags in double quotes", Condition::ETAGS_MAX);
-        let problem = || malformed(&IF_MATCH, &self.if_match, allowed());
-        let mut etags = Vec::new();
-        let mut count = 0;
-        for one in elements(&self.if_match) {
-            let opaque = opaque(one).ok_or_else(problem)?;
-            if opaque == ABSENT_ETAG {
-                return Err(refused(&IF_MATCH, &self.if_match, format!("{ABSENT_ETAG} alone, or ETags of versions")));
-            }
-            count += 1;
-            // An ETag that does not parse is not one of Rondo's, so no version can match it.
-            etags.extend(ETag::parse(opaque).ok().filter(|_| can_match(one)));
-        }
-        if (1..=Condition::ETAGS_MAX).contains(&count) {
-            Ok(Some(Condition::AnyOf(etags.into())))
-        } else {
-            Err(problem())
+            [] => Ok(None),
+            values if is_only_star(values) => Ok(Some(Condition::Present)),
+            values if is_only_absent_etag(values) => Ok(Some(Condition::Absent)),
+            values => any_of_etags(values, can_match).map(Some),
         }
     }
 }
 
-/// The elements of a list that may be spread over several headers. Empty ones do not count (RFC 9110, section 5.6.1.2), and
-/// a comma between quotes is part of its ETag.
+/// Parses the list of ETags in `If-Match`. If none of them can match, the result is a condition that never holds.
+fn any_of_etags(values: &[&str], can_match: fn(&str) -> bool) -> Result<Condition, Problem> {
+    let invalid = || malformed(&IF_MATCH, values, format!("* or 1 to {} ETags in double quotes", Condition::ETAGS_MAX));
+
+    let mut etags = Vec::new();
+    let mut count = 0;
+    for element in elements(values) {
+        let tag = opaque_tag(element).ok_or_else(invalid)?;
+        if tag == ABSENT_ETAG {
+            return Err(refused(&IF_MATCH, values, format!("{ABSENT_ETAG} alone, or ETags of versions")));
+        }
+        count += 1;
+
+        // An ETag that does not parse is not one of Rondo's, so no version can match it.
+        if let Ok(etag) = ETag::parse(tag)
+            && can_match(element)
+        {
+            etags.push(etag);
+        }
+    }
+
+    if !(1..=Condition::ETAGS_MAX).contains(&count) {
+        return Err(invalid());
+    }
+    Ok(Condition::AnyOf(etags.into()))
+}
+
+/// The elements of a list that may be spread over several headers. Empty ones are skipped (RFC 9110, section 5.6.1.2).
 pub(crate) fn elements<'a>(values: &[&'a str]) -> impl Iterator<Item = &'a str> {
-    let of_one = |value: &'a str| {
-        let mut is_quoted = false;
-        value.split(move |letter: char| {
-            is_quoted ^= letter == '"';
-            letter == ',' && !is_quoted
-        })
-    };
-    values.iter().copied().flat_map(of_one).map(str::trim).filter(|element| !element.is_empty())
+    values.iter().copied().flat_map(split_at_commas).map(str::trim).filter(|element| !element.is_empty())
+}
+
+/// Splits the value of one header. A comma between quotes is part of its ETag.
+fn split_at_commas(value: &str) -> impl Iterator<Item = &str> {
+    let mut is_quoted = false;
+    value.split(move |letter: char| {
+        if letter == '"' {
+            is_quoted = !is_quoted;
+        }
+        letter == ',' && !is_quoted
+    })
 }
 
 /// The values of all headers with this name.
-fn texts<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<SmallVec<&'a str, 1>, Problem> {
-    let text = |value: &'a HeaderValue| {
-        value.to_str().map_err(|_| refused(name, &[&String::from_utf8_lossy(value.as_bytes())], "visible ASCII"))
-    };
-    headers.get_all(name).iter().map(text).collect()
+fn header_texts<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<SmallVec<&'a str, 1>, Problem> {
+    let not_ascii = |value: &HeaderValue| refused(name, &[&String::from_utf8_lossy(value.as_bytes())], "visible ASCII");
+    headers.get_all(name).iter().map(|value| value.to_str().map_err(|_| not_ascii(value))).collect()
 }
 
-/// The text between the quotes of an ETag. For a write, `W/` makes no difference, although RFC 9110, section 13.1.1, asks for a strong
-/// comparison: Rondo makes only strong ETags, so a weak one is from a proxy that has compressed the same version.
-fn opaque(text: &str) -> Option<&str> {
-    let opaque = unquoted(text)?;
-    let fits = !opaque.is_empty() && opaque.bytes().all(|b| b.is_ascii_graphic() && b != b'"');
-    (fits && opaque != "*").then_some(opaque)
-}
-
-/// An ETag without `W/` and quotes. Rondo's own need no quotes, because JSON responses have none. Any other bare word is refused:
-/// it is most likely the `null` or `undefined` of a program that has no ETag.
-pub(crate) fn unquoted(text: &str) -> Option<&str> {
-    match text.strip_prefix("W/").unwrap_or(text).strip_prefix('"') {
-        Some(rest) => rest.strip_suffix('"'),
-        None => (text == ABSENT_ETAG || ETag::parse(text).is_ok()).then_some(text),
+/// The text between the quotes of an ETag in `If-Match`. `None` if the ETag is malformed.
+///
+/// For a write, the weak marker `W/` makes no difference, although RFC 9110, section 13.1.1, asks for a strong
+/// comparison. Rondo makes only strong ETags, so a weak one comes from a proxy that has compressed the same version.
+fn opaque_tag(text: &str) -> Option<&str> {
+    let tag = unquoted(text)?;
+    if tag.is_empty() || tag == "*" {
+        return None;
     }
+
+    let has_valid_characters = tag.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'"');
+    if has_valid_characters { Some(tag) } else { None }
 }
 
-fn names_absence(values: &[&str]) -> bool {
+/// An ETag without `W/` and quotes. `None` if its quotes are missing or not closed.
+pub(crate) fn unquoted(text: &str) -> Option<&str> {
+    let strong = text.strip_prefix("W/").unwrap_or(text);
+    if let Some(after_quote) = strong.strip_prefix('"') {
+        return after_quote.strip_suffix('"');
+    }
+
+    // Rondo's own ETags need no quotes, because they have none in JSON responses. Any other bare word is refused: it is
+    // most likely the `null` or `undefined` of a program that has no ETag.
+    let is_rondo_etag = text == ABSENT_ETAG || ETag::parse(text).is_ok();
+    if is_rondo_etag { Some(text) } else { None }
+}
+
+fn is_only_star(values: &[&str]) -> bool {
+    elements(values).eq(["*"])
+}
+
+fn is_only_absent_etag(values: &[&str]) -> bool {
     elements(values).map(unquoted).eq([Some(ABSENT_ETAG)])
 }
 
+/// Refuses a request that has any values for a header that it must not have.
 pub(crate) fn refuse(name: &HeaderName, values: &[&str], allowed: &str) -> Result<(), Problem> {
     if values.is_empty() { Ok(()) } else { Err(refused(name, values, allowed)) }
 }
 
-/// An empty ETag gets an error of its own, because it mostly comes from a variable that is not set.
+/// The error for a header that cannot be parsed. An empty ETag gets a message of its own, because it mostly comes from
+/// a variable that is not set.
 fn malformed(name: &HeaderName, values: &[&str], allowed: impl Into<String>) -> Problem {
     let is_empty = |value: &&str| value.trim_matches(['"', ',', ' ', '\t']).is_empty();
     let Some(empty) = values.iter().copied().find(is_empty) else { return refused(name, values, allowed) };
-    let (name, allowed) = (title(name), allowed.into());
+
+    let name = title(name);
+    let allowed = allowed.into();
     let detail = format!("{name}: the ETag is empty; allowed: {allowed}");
     Problem::new(Kind::BadParameter, detail).naming(&name, empty).allowing(allowed)
 }
 
+/// The error for a header that is not allowed as it was sent. It quotes the first value.
 fn refused(name: &HeaderName, values: &[&str], allowed: impl Into<String>) -> Problem {
     Problem::parameter(&title(name), values.first().copied().unwrap_or_default(), allowed)
 }
@@ -177,11 +222,11 @@ impl PreferredReturn {
     }
 }
 
-/// Whether `Prefer` has this preference.
+/// Whether `Prefer` has this preference. Case, white space and quotes make no difference.
 pub(crate) fn prefers(headers: &HeaderMap, wanted: &str) -> bool {
-    let sent =
-        headers.get_all(const { HeaderName::from_static("prefer") }).iter().filter_map(|value| value.to_str().ok());
-    let mut preferences = sent.flat_map(|value| value.split([',', ';']));
+    let values = headers.get_all(const { HeaderName::from_static("prefer") });
+    let texts = values.iter().filter_map(|value| value.to_str().ok());
+    let mut preferences = texts.flat_map(|text| text.split([',', ';']));
     preferences.any(|preference| preference.replace([' ', '\t', '"'], "").eq_ignore_ascii_case(wanted))
 }
 

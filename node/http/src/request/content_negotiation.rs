@@ -1,4 +1,7 @@
-//! The format in which a client wants to read the versions of a key.
+//! Chooses the format of the response to a GET, from its query parameters and `Accept`.
+//!
+//! A key can have several concurrent versions (siblings). A client can ask for the raw value, for one particular
+//! version, or for a list of all versions as JSON or multipart.
 
 use http::HeaderMap;
 use http::header::ACCEPT;
@@ -12,7 +15,7 @@ use crate::routes::kv::siblings;
 /// The format of the response to a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ResponseFormat {
-    /// The raw value. If there are several versions: a list in this form, or a 409 if the form is `None`.
+    /// The raw value. If the key has several versions, the response is a list in this format, or a 409 for `None`.
     Value(Option<ListFormat>),
     /// A list of all versions, even if there is only one.
     List(ListFormat),
@@ -28,9 +31,15 @@ pub(crate) enum ListFormat {
 }
 
 impl ListFormat {
-    fn of(essence: &str) -> Option<Self> {
-        let types = [(siblings::LIST_TYPE, Self::Json), (multipart::TYPE, Self::Multipart)];
-        types.into_iter().find(|(name, _)| essence.eq_ignore_ascii_case(name)).map(|(_, form)| form)
+    /// The format with this media type, which must have no parameters.
+    fn of(media_type: &str) -> Option<Self> {
+        if media_type.eq_ignore_ascii_case(siblings::LIST_TYPE) {
+            Some(Self::Json)
+        } else if media_type.eq_ignore_ascii_case(multipart::TYPE) {
+            Some(Self::Multipart)
+        } else {
+            None
+        }
     }
 }
 
@@ -46,56 +55,74 @@ impl ResponseFormat {
         }
     }
 
+    /// Parses the value of `?sibling=`: an ETag, with or without quotes.
     fn version(text: &str) -> Result<Self, Problem> {
         let bare = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text);
         let refused = |_| Problem::parameter("sibling", text, "the ETag of one version, such as 1f-2e");
         ETag::parse(bare).map(Self::Version).map_err(refused)
     }
 
-    /// Returns a list if no other type has a higher weight. Any other media type, or no `Accept`, means the raw value.
-    /// That has the type it was stored with and no other (RFC 9110, section 12.5.1).
+    /// Chooses the format by `Accept`.
+    ///
+    /// Any media type that is not a list format stands for the raw value, and so does a missing header. The value is
+    /// always sent with the type that it was stored with, as RFC 9110, section 12.5.1, permits.
     fn accepted(headers: &HeaderMap) -> Self {
-        let (mut value, mut list) = (0, None);
-        for (essence, weight) in ranges(headers) {
-            match ListFormat::of(essence) {
-                None => value = weight.max(value),
-                Some(form) if list.is_none_or(|(best, _)| weight > best) => list = Some((weight, form)),
+        let mut value_weight = 0;
+        let mut list_weight = 0;
+        let mut best_list = None;
+        for (media_type, weight) in ranges(headers) {
+            match ListFormat::of(media_type) {
+                None => value_weight = value_weight.max(weight),
+                // A weight of 0 means "not acceptable". Among formats of equal weight, the first wins.
+                Some(format) if weight > list_weight => {
+                    list_weight = weight;
+                    best_list = Some(format);
+                }
                 Some(_) => {}
             }
         }
-        match list {
-            None | Some((0, _)) => Self::Value(None),
-            Some((weight, form)) if weight < value => Self::Value(Some(form)),
-            Some((_, form)) => Self::List(form),
+
+        match best_list {
+            None => Self::Value(None),
+            Some(format) if list_weight < value_weight => Self::Value(Some(format)),
+            Some(format) => Self::List(format),
         }
     }
 }
 
+/// The weight `q=1` in thousandths. It is also the default.
 const WEIGHT_MAX: u16 = 1_000;
 
-/// The media ranges of `Accept`, each with its weight in thousandths.
+/// The media ranges of `Accept` without their parameters, each with its weight in thousandths.
 pub(crate) fn ranges(headers: &HeaderMap) -> impl Iterator<Item = (&str, u16)> {
     let values = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).map(|range| {
         let mut parts = range.split(';').map(str::trim);
-        (parts.next().unwrap_or_default(), parts.find_map(weight).unwrap_or(WEIGHT_MAX))
+        let media_type = parts.next().unwrap_or_default();
+        let weight = parts.find_map(parse_weight).unwrap_or(WEIGHT_MAX);
+        (media_type, weight)
     })
 }
 
 /// Reads `q=0.5` as thousandths. A malformed weight counts as 0. `None` if the parameter is not a weight.
-fn weight(parameter: &str) -> Option<u16> {
+fn parse_weight(parameter: &str) -> Option<u16> {
     let (name, text) = parameter.split_once('=')?;
     if !name.eq_ignore_ascii_case("q") {
         return None;
     }
-    let (whole, places) = text.split_once('.').unwrap_or((text, ""));
-    let digits = places.len() <= 3 && places.bytes().all(|b| b.is_ascii_digit());
-    let thousandths = format!("{places:0<3}").parse().ok().filter(|_| digits);
-    Some(match (whole, thousandths) {
-        ("0", Some(thousandths)) => thousandths,
-        ("1", Some(0)) => WEIGHT_MAX,
-        _ => 0,
-    })
+
+    let (whole, decimals) = text.split_once('.').unwrap_or((text, ""));
+    if decimals.len() > 3 || !decimals.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Some(0);
+    }
+
+    // The decimals are padded with zeros to three digits, so `.5` is 500.
+    let thousandths = format!("{decimals:0<3}").parse();
+    match (whole, thousandths) {
+        ("0", Ok(thousandths)) => Some(thousandths),
+        ("1", Ok(0)) => Some(WEIGHT_MAX),
+        _ => Some(0),
+    }
 }
 
 #[cfg(test)]

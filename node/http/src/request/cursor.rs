@@ -1,5 +1,15 @@
-//! Cursors of listings (docs/internals/formats.md). A cursor holds the key after which the listing continues. Any node accepts it
-//! at any time.
+//! The cursor with which a client asks for the next page of a listing or index query.
+//!
+//! A cursor holds the key after which the listing continues. Nodes keep no state for it, so any node accepts it at any
+//! time. It is the base64url of these bytes (`docs/internals/formats.md`):
+//!
+//! ```text
+//! PLAIN                                text  checksum
+//! FLAGGED  flags  [watch id]  [time]   text  checksum
+//! ```
+//!
+//! The text is a key, a position in an index, or a *folder*. In a listing with a delimiter, a folder stands for all
+//! keys that are the same up to the first delimiter after the prefix.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -9,71 +19,106 @@ use rondo_storage::index::Search;
 use rondo_storage::store::Selection;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The formats: one with only a key, which earlier releases accept too, and one with flags.
+/// The format with only a key. Earlier releases accept it too.
 const PLAIN: u8 = 1;
+/// The format with flags.
 const FLAGGED: u8 = 2;
-/// The text is a folder, and the listing continues after its last key.
+
+/// Flag: the text is a folder, and the listing continues after its last key.
 const AFTER_FOLDER: u8 = 1;
-/// An id precedes the text.
+/// Flag: a watch id precedes the text.
 const HAS_WATCH_ID: u8 = 2;
-/// A time precedes the text, after the id.
+/// Flag: a time precedes the text, after the watch id.
 const HAS_TIME: u8 = 4;
-const SUM_BYTES: usize = 8;
-/// Longest cursor, in characters.
-const CHARS_MAX: usize = (2 + 2 * size_of::<u64>() + Search::POSITION_BYTES_MAX + SUM_BYTES) * 4 / 3 + 4;
+
+const CHECKSUM_BYTES: usize = 8;
+/// Longest cursor, in bytes: the format and the flags, two numbers, the text and the checksum.
+const BYTES_MAX: usize = 2 + 2 * size_of::<u64>() + Search::POSITION_BYTES_MAX + CHECKSUM_BYTES;
+/// Longest cursor, in characters of base64.
+const CHARS_MAX: usize = BYTES_MAX * 4 / 3 + 4;
 
 /// Where a listing continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Cursor {
     /// The key after which it continues.
     pub(crate) after: String,
-    /// The id for a watch, from the first page.
+    /// The id from the first page, with which the client can start a watch once it has finished the listing.
     pub(crate) watch_id: Option<u64>,
     /// In a query: the [time of the first page](Search::began_us).
     pub(crate) began_us: Option<u64>,
 }
 
 impl Cursor {
-    /// The text that a client gets.
+    /// Encodes the cursor for the client. Its checksum ties it to this bucket and selection.
     pub(crate) fn seal(&self, bucket: &str, selection: &Selection) -> String {
+        // If the listing continues after a whole folder, the folder's name is enough to say so.
         let folder = selection.folder_of(&self.after).filter(|folder| selection.last_in(folder) == self.after);
-        let flags = folder.map_or(0, |_| AFTER_FOLDER)
-            | self.watch_id.map_or(0, |_| HAS_WATCH_ID)
-            | self.began_us.map_or(0, |_| HAS_TIME);
+
+        let mut flags = 0;
+        if folder.is_some() {
+            flags |= AFTER_FOLDER;
+        }
+        if self.watch_id.is_some() {
+            flags |= HAS_WATCH_ID;
+        }
+        if self.began_us.is_some() {
+            flags |= HAS_TIME;
+        }
+
         let mut bytes = if flags == 0 && is_plain(selection) { vec![PLAIN] } else { vec![FLAGGED, flags] };
-        bytes.extend(self.watch_id.into_iter().chain(self.began_us).flat_map(u64::to_le_bytes));
+        if let Some(watch_id) = self.watch_id {
+            bytes.extend_from_slice(&watch_id.to_le_bytes());
+        }
+        if let Some(began_us) = self.began_us {
+            bytes.extend_from_slice(&began_us.to_le_bytes());
+        }
         bytes.extend_from_slice(folder.unwrap_or(&self.after).as_bytes());
-        bytes.extend_from_slice(&sum(bucket, selection, &bytes).to_le_bytes());
+
+        let checksum = checksum(bucket, selection, &bytes);
+        bytes.extend_from_slice(&checksum.to_le_bytes());
         URL_SAFE_NO_PAD.encode(bytes)
     }
 
-    /// Returns `None` if the text is no cursor for this bucket, prefix, delimiter, search and order. The checksum detects cursors
-    /// that are cut off or belong to another listing. It does not prevent forgery, which is harmless: a client may start
-    /// anywhere in the prefix.
-    pub(crate) fn open(bucket: &str, selection: &Selection, text: &str) -> Option<Self> {
-        let bytes = URL_SAFE_NO_PAD.decode(Some(text).filter(|text| text.len() <= CHARS_MAX)?).ok()?;
-        let (content, claimed) = bytes.split_last_chunk::<SUM_BYTES>()?;
-        let (flags, rest) = match content {
+    /// Decodes a cursor. Returns `None` if it is not one for this bucket, prefix, delimiter, search and order.
+    ///
+    /// The checksum detects cursors that are cut off or belong to another listing. It does not prevent forgery, which
+    /// is harmless: a client may start anywhere in the prefix.
+    pub(crate) fn open(bucket: &str, selection: &Selection, encoded: &str) -> Option<Self> {
+        if encoded.len() > CHARS_MAX {
+            return None;
+        }
+        let bytes = URL_SAFE_NO_PAD.decode(encoded).ok()?;
+        let (content, sent_checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
+
+        let (flags, mut rest) = match content {
             [PLAIN, rest @ ..] if is_plain(selection) => (0, rest),
             [FLAGGED, flags, rest @ ..] => (*flags, rest),
             _ => return None,
         };
-        let (watch_id, rest) = number(flags & HAS_WATCH_ID, rest)?;
-        let (began_us, name) = number(flags & HAS_TIME, rest)?;
-        let name = std::str::from_utf8(name).ok().filter(|name| selection.has_prefix(name))?;
-        let after = if flags & AFTER_FOLDER == 0 { name.to_owned() } else { selection.last_in(name) };
-        let is_valid = Key::new(bucket, selection.key_of(name)).is_ok()
-            && sum(bucket, selection, content).to_le_bytes() == *claimed;
-        is_valid.then_some(Self { after, watch_id, began_us })
+        let watch_id = if flags & HAS_WATCH_ID != 0 { Some(take_number(&mut rest)?) } else { None };
+        let began_us = if flags & HAS_TIME != 0 { Some(take_number(&mut rest)?) } else { None };
+
+        let text = std::str::from_utf8(rest).ok()?;
+        if !selection.has_prefix(text) {
+            return None;
+        }
+        let after = if flags & AFTER_FOLDER != 0 { selection.last_in(text) } else { text.to_owned() };
+
+        if Key::new(bucket, selection.key_of(text)).is_err() {
+            return None;
+        }
+        if checksum(bucket, selection, content).to_le_bytes() != *sent_checksum {
+            return None;
+        }
+        Some(Self { after, watch_id, began_us })
     }
 }
 
-/// Splits a number off the bytes, unless its flag is 0.
-fn number(flag: u8, bytes: &[u8]) -> Option<(Option<u64>, &[u8])> {
-    match flag {
-        0 => Some((None, bytes)),
-        _ => bytes.split_first_chunk().map(|(number, rest)| (Some(u64::from_le_bytes(*number)), rest)),
-    }
+/// Removes a number from the front of the bytes. `None` if there are too few.
+fn take_number(bytes: &mut &[u8]) -> Option<u64> {
+    let (number, rest) = bytes.split_first_chunk()?;
+    *bytes = rest;
+    Some(u64::from_le_bytes(*number))
 }
 
 /// Whether a key alone says where the listing continues.
@@ -81,17 +126,21 @@ fn is_plain(selection: &Selection) -> bool {
     selection.delimiter.is_empty() && selection.order == Order::Ascending
 }
 
-fn sum(bucket: &str, selection: &Selection, content: &[u8]) -> u64 {
-    // A bucket has no 0 byte and a text no 0xff byte, so no other listing and content give the same bytes.
+/// The checksum over a cursor's content and the listing that it belongs to.
+fn checksum(bucket: &str, selection: &Selection, content: &[u8]) -> u64 {
+    // A bucket name has no 0 byte and UTF-8 has no 0xff byte. With these as separators, no other listing and content
+    // give the same bytes.
     let mut listing = [bucket.as_bytes(), &[0], selection.prefix.as_bytes(), &[0xff]].concat();
     if let Some(Search { fields, stems, ranges, .. }) = selection.search.as_deref() {
         serde_json::to_writer(&mut listing, &(fields, stems, ranges)).expect("writing to a vector cannot fail");
     }
+
     let is_reversed = u8::from(selection.order == Order::Descending);
-    xxh3_64(&match content {
+    let covered = match content {
         [PLAIN, key @ ..] => [&listing, key].concat(),
         _ => [&listing, selection.delimiter.as_bytes(), &[0xff, is_reversed], content].concat(),
-    })
+    };
+    xxh3_64(&covered)
 }
 
 #[cfg(test)]

@@ -1,5 +1,10 @@
-//! Digests of a request's body: `Content-Digest` and `Repr-Digest` (RFC 9530), `Digest` (RFC 3230) and `Content-MD5`
-//! (RFC 1864), which Terraform sends. A node decodes no content, so all of them are about the same bytes.
+//! Checks the body of a write against the digests that the client has sent with it.
+//!
+//! The headers are `Content-Digest` and `Repr-Digest` (RFC 9530), `Digest` (RFC 3230) and `Content-MD5` (RFC 1864),
+//! which Terraform sends. A node decodes no content, so all of them are about the same bytes.
+//!
+//! The router [reads](Digests::read) the headers. The request's body then [adds](Digests::add) each piece as it
+//! arrives, and [compares](Digests::finish) the results at its end.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
@@ -20,9 +25,10 @@ pub(crate) fn is_digest(name: &HeaderName) -> bool {
 
 /// The digests that a body must have.
 #[derive(Default)]
-pub(crate) struct Digests(Vec<Expected>);
+pub(crate) struct Digests(Vec<ExpectedDigest>);
 
-struct Expected {
+/// One digest that the client has sent, and the hasher that computes it again from the body.
+struct ExpectedDigest {
     header: HeaderName,
     digest: Vec<u8>,
     hasher: Hasher,
@@ -34,27 +40,36 @@ enum Hasher {
 }
 
 impl Digests {
-    /// Skips unknown algorithms if there is a known one. Otherwise the client would rely on a check that is not made.
+    /// Reads all digests in the headers. Each header is a list such as `sha-256=:…:, md5=:…:`.
     pub(crate) fn read(headers: &HeaderMap) -> Result<Self, Problem> {
-        let (mut all, mut unknown) = (Vec::new(), None);
+        let mut expected = Vec::new();
+        let mut unknown_algorithm = None;
+
         for (header, value) in headers.iter().filter(|(name, _)| is_digest(name)) {
             let text = String::from_utf8_lossy(value.as_bytes());
-            let refused = || {
-                let allowed = format!("up to {DIGESTS_MAX} base64 digests, using sha-256, sha-512, sha or md5");
-                Problem::parameter(&title(header), &text, allowed)
-            };
+            let refused = || invalid_header(header, &text);
+
             for member in text.split(',') {
-                let named = if header == "content-md5" { Some(("md5", member)) } else { member.split_once('=') };
-                let (algorithm, digest) = named.ok_or_else(refused)?;
+                let (algorithm, encoded) = algorithm_and_digest(header, member).ok_or_else(refused)?;
                 let Some(hasher) = Hasher::named(algorithm) else {
-                    unknown.get_or_insert_with(refused);
+                    unknown_algorithm.get_or_insert_with(refused);
                     continue;
                 };
-                let digest = decoded(digest).filter(|_| all.len() < DIGESTS_MAX).ok_or_else(refused)?;
-                all.push(Expected { header: header.clone(), digest, hasher });
+
+                let digest = decode_digest(encoded).ok_or_else(refused)?;
+                if expected.len() >= DIGESTS_MAX {
+                    return Err(refused());
+                }
+                expected.push(ExpectedDigest { header: header.clone(), digest, hasher });
             }
         }
-        unknown.filter(|_| all.is_empty()).map_or(Ok(Self(all)), Err)
+
+        // Unknown algorithms are skipped only if there is a known one too. Otherwise the client would rely on a check
+        // that is not made.
+        match unknown_algorithm {
+            Some(problem) if expected.is_empty() => Err(problem),
+            _ => Ok(Self(expected)),
+        }
     }
 
     /// Whether nothing is left to compare.
@@ -74,13 +89,16 @@ impl Digests {
 
     /// Compares the digests at the end of the body. The error is the name of a header that does not match.
     pub(crate) fn finish(&mut self) -> Result<(), String> {
-        self.0.drain(..).try_for_each(|Expected { header, digest, hasher }| {
+        for ExpectedDigest { header, digest, hasher } in self.0.drain(..) {
             let is_same = match hasher {
                 Hasher::Md5(hasher) => hasher.finalize()[..] == digest[..],
                 Hasher::Sha(hasher) => hasher.finish().as_ref() == digest,
             };
-            if is_same { Ok(()) } else { Err(title(&header)) }
-        })
+            if !is_same {
+                return Err(title(&header));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -96,7 +114,19 @@ impl Hasher {
     }
 }
 
+/// Splits one member of a header's list. `Content-MD5` has only the digest.
+fn algorithm_and_digest<'a>(header: &HeaderName, member: &'a str) -> Option<(&'a str, &'a str)> {
+    if header == "content-md5" { Some(("md5", member)) } else { member.split_once('=') }
+}
+
 /// Decodes base64. RFC 9530 puts it between colons, and allows parameters after it.
-fn decoded(text: &str) -> Option<Vec<u8>> {
-    STANDARD_NO_PAD.decode(text.split(';').next()?.trim().trim_matches(':').trim_end_matches('=')).ok()
+fn decode_digest(text: &str) -> Option<Vec<u8>> {
+    let without_parameters = text.split(';').next()?.trim();
+    let unpadded = without_parameters.trim_matches(':').trim_end_matches('=');
+    STANDARD_NO_PAD.decode(unpadded).ok()
+}
+
+fn invalid_header(header: &HeaderName, text: &str) -> Problem {
+    let allowed = format!("up to {DIGESTS_MAX} base64 digests, using sha-256, sha-512, sha or md5");
+    Problem::parameter(&title(header), text, allowed)
 }

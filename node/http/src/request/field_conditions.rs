@@ -1,4 +1,7 @@
-//! The condition that fields of the stored JSON have certain values: `if_field` with `eq`, or `if_fields` in a line.
+//! The condition of a write that fields of the stored JSON have certain values, as in `?if_field=/status&eq=open`.
+//!
+//! Each pair of a JSON Pointer and an expected value is a [`FieldTest`]. A line of a batch has them in `if_fields`.
+//! [`of_query`] parses the tests, [`set`] attaches them to the request, and [`or`] makes them the write's condition.
 
 use rondo_ring::ClusterVersion;
 use rondo_server::Scope;
@@ -12,15 +15,15 @@ use crate::request::query::Query;
 use crate::routes::kv::objects::ObjectRequest;
 use crate::routes::kv::request::NodeFacts;
 
-/// Reads the tests of a plain request. The first `eq` belongs to the first `if_field`, and so on.
+/// Reads the tests in the query parameters. The first `eq` belongs to the first `if_field`, and so on.
 pub(crate) fn of_query(query: &Query<'_>) -> Result<Vec<FieldTest>, Problem> {
-    let (pointers, values) = (Vec::from_iter(query.all("if_field")), Vec::from_iter(query.all("eq")));
+    let pointers = Vec::from_iter(query.all("if_field"));
+    let values = Vec::from_iter(query.all("eq"));
+
+    // Each of these errors quotes the first parameter that is one too many.
     if let Some(pointer) = pointers.get(values.len()) {
-        return Err(Problem::parameter(
-            "if_field",
-            pointer,
-            "if_field together with eq, which gives the expected value",
-        ));
+        let allowed = "if_field together with eq, which gives the expected value";
+        return Err(Problem::parameter("if_field", pointer, allowed));
     }
     if let Some(value) = values.get(pointers.len()) {
         return Err(Problem::parameter("eq", value, "one eq for each if_field"));
@@ -28,60 +31,75 @@ pub(crate) fn of_query(query: &Query<'_>) -> Result<Vec<FieldTest>, Problem> {
     if let Some(pointer) = pointers.get(Condition::FIELDS_MAX) {
         return Err(Problem::parameter("if_field", pointer, format!("up to {} fields", Condition::FIELDS_MAX)));
     }
-    pointers.into_iter().zip(values).map(|(pointer, value)| test(query, pointer, value)).collect()
+
+    pointers.into_iter().zip(values).map(|(pointer, value)| field_test(query, pointer, value)).collect()
 }
 
-/// As in a query, `42` stands for the number and the text, unless the client says that it sends JSON.
-fn test(query: &Query<'_>, pointer: &str, value: &str) -> Result<FieldTest, Problem> {
+/// Builds the test for one `if_field` and its `eq`. With the flag `typed`, the value must be JSON.
+fn field_test(query: &Query<'_>, pointer: &str, value: &str) -> Result<FieldTest, Problem> {
+    // `null` is a valid value, so this can fail only because of the pointer.
     if FieldTest::new(pointer, &["null"]).is_none() {
         return Err(Problem::parameter("if_field", pointer, "a JSON Pointer such as /status"));
     }
-    let (text, is_typed) = (Value::from(value).to_string(), query.has("typed"));
-    let may_be_word = value.trim() == value && !value.starts_with(['"', '[', '{', '\u{feff}']);
-    let test = match is_typed {
-        true => FieldTest::new(pointer, &[value]),
-        false if may_be_word => {
-            FieldTest::new(pointer, &[value, text.as_str()]).or_else(|| FieldTest::new(pointer, &[&text]))
-        }
-        false => FieldTest::new(pointer, &[&text]),
-    };
-    let allowed = if is_typed { "with typed=true, JSON" } else { "a value" };
+
+    let is_typed = query.has("typed");
+    let test = if is_typed { FieldTest::new(pointer, &[value]) } else { untyped_test(pointer, value) };
+
     test.ok_or_else(|| {
+        let allowed = if is_typed { "with typed=true, JSON" } else { "a value" };
         Problem::parameter("eq", value, format!("{allowed} of up to {} bytes", FieldTest::VALUE_BYTES_MAX))
     })
 }
 
-/// Gives the request these tests, if its bucket, the cluster and its access token allow them. `name` is their parameter.
+/// Builds the test for a value whose JSON type the client has not stated. As in an index query, `42` then matches both
+/// the number and the string.
+fn untyped_test(pointer: &str, value: &str) -> Option<FieldTest> {
+    let as_string = Value::from(value).to_string();
+
+    // Only a bare number, boolean or null has a second meaning. `FieldTest::new` fails if the value is none of these.
+    let may_be_literal = value.trim() == value && !value.starts_with(['"', '[', '{', '\u{feff}']);
+    if may_be_literal && let Some(test) = FieldTest::new(pointer, &[value, as_string.as_str()]) {
+        return Some(test);
+    }
+    FieldTest::new(pointer, &[&as_string])
+}
+
+/// Attaches the tests to the request, if its bucket, the cluster version and its access token allow them. `name` is the
+/// parameter or field that has them, for the error.
 pub(crate) fn set(
     node: &impl NodeFacts,
-    asked: &mut ObjectRequest,
+    request: &mut ObjectRequest,
     name: &str,
     tests: &[FieldTest],
 ) -> Result<(), Problem> {
     let Some(first) = tests.first() else { return Ok(()) };
+
     // In an eventual bucket, two replicas could each pass the same test.
-    if !asked.bucket.is_linearizable() {
+    if !request.bucket.is_linearizable() {
         return Err(Problem::parameter(name, first.pointer(), format!("{name} in a linearizable bucket only")));
     }
+
     if node.cluster_version()? < ClusterVersion::RICH_UPDATES {
         let allowed = format!("{name} once the upgrade of the cluster is finished");
         return Err(Problem::parameter(name, first.pointer(), allowed));
     }
-    // The status of the answer tells something of the stored value.
-    if let Some(sender) = asked.client.sender() {
-        access::require(sender, Scope::Read, asked.key.bucket())?;
+
+    // The status of the response reveals something about the stored value, so the client must be allowed to read it.
+    if let Some(sender) = request.client.sender() {
+        access::require(sender, Scope::Read, request.key.bucket())?;
     }
-    asked.document.if_fields = tests.into();
+
+    request.document.if_fields = tests.into();
     Ok(())
 }
 
-/// The one condition of a request: that on its fields, or the other one that it has.
-pub(crate) fn or(asked: &ObjectRequest, other: Option<Condition>) -> Result<Option<Condition>, Problem> {
-    match (&asked.document.if_fields[..], other) {
-        ([], other) => Ok(other),
-        (tests, None) => Ok(Some(Condition::Fields(tests.into()))),
-        ([first, ..], Some(_)) => {
-            Err(Problem::parameter("if_field", first.pointer(), "a condition on fields or on versions, not both"))
-        }
+/// The condition of a write: its field tests, or else its condition on versions. A write that has both is refused.
+pub(crate) fn or(request: &ObjectRequest, on_versions: Option<Condition>) -> Result<Option<Condition>, Problem> {
+    let tests = &request.document.if_fields[..];
+    let Some(first) = tests.first() else { return Ok(on_versions) };
+
+    if on_versions.is_some() {
+        return Err(Problem::parameter("if_field", first.pointer(), "a condition on fields or on versions, not both"));
     }
+    Ok(Some(Condition::Fields(tests.into())))
 }

@@ -1,6 +1,9 @@
-//! Advice for requests that users of Redis, etcd, DynamoDB or S3 try first. It only extends the text of an error.
+//! Advice for requests that users of Redis, etcd, DynamoDB or S3 try first.
+//!
+//! When a request is refused for an unknown path, method or parameter, these functions guess what the client has meant.
+//! The advice only extends the text of the error: a guess is never carried out.
 
-/// For a POST to a key that is no increment.
+/// The advice for a POST to a key that is not an increment.
 pub(crate) const POST_ADVICE: &str = "A POST to a key increments a number, as in ?add=1. To store a value, send a PUT, \
     or a POST to /v1/kv/{bucket} if Rondo should choose the key";
 
@@ -13,8 +16,11 @@ pub(crate) fn of_path(path: &str) -> Option<&'static str> {
         return Some("POST /v1/buckets/{bucket}/conversion changes the kind of a bucket");
     }
 
+    // The path begins with a slash, so its first segment is empty. etcd's paths begin with `/v3`.
     let mut segments = path.split('/').skip(1);
-    match (segments.next()?, segments.next()?) {
+    let api_version = segments.next()?;
+    let resource = segments.next()?;
+    match (api_version, resource) {
         ("v1" | "v3", "watch") => Some(WATCH_ADVICE),
         ("v1" | "v3", "lease") => Some("there are no leases; store a key with ?ttl=, and renew it with a PATCH"),
         _ => None,
@@ -36,12 +42,15 @@ pub(crate) fn of_method(template: &str) -> Option<&'static str> {
 
 /// What to send instead of an unknown parameter, to a route that has the `known` ones.
 pub(crate) fn of_parameter(name: &str, known: &[&str]) -> Option<&'static str> {
+    // The kind of route is recognised by a parameter that is typical of it.
     let is_write = known.contains(&"if_field");
     let is_get = known.contains(&"sibling");
     let is_listing = known.contains(&"cursor");
     let is_watch = known.contains(&"once");
 
-    Some(match &*rondo_text::word(name).replace('-', "") {
+    // `max-keys`, `max_keys` and `MaxKeys` all become `maxkeys`.
+    let normalised = rondo_text::word(name).replace('-', "");
+    let advice = match normalised.as_str() {
         "watch" | "wait" if is_get => WATCH_ADVICE,
         "key" if is_watch => WATCH_ADVICE,
         "nx" | "xx" | "prevexist" if is_write => {
@@ -64,5 +73,6 @@ pub(crate) fn of_parameter(name: &str, known: &[&str]) -> Option<&'static str> {
         "maxkeys" if is_listing => "send limit",
         "continuationtoken" if is_listing => "send the next of the previous page as cursor",
         _ => return None,
-    })
+    };
+    Some(advice)
 }

@@ -1,4 +1,6 @@
-//! The headers that are stored with a value.
+//! Reads the headers of a write that are stored with its value: `Content-Type`, `Content-Encoding` and `Rondo-Meta-…`.
+//!
+//! `representation_headers` turns them back into headers when the value is read.
 
 use bytes::Bytes;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderName};
@@ -11,61 +13,78 @@ use smallvec::SmallVec;
 use crate::problem::{Kind, Problem};
 use crate::request::params;
 
-/// `rare` are the headers in which to look for a [rare](super::rare_headers) one.
+/// Reads and checks the metadata of a write.
+///
+/// `rare` is the map in which to look up [rare headers](super::rare_headers): `headers` again, or an empty map if the
+/// request is known to have none.
 pub(crate) fn metadata(headers: &HeaderMap, rare: &HeaderMap) -> Result<Metadata, Problem> {
-    let content_type = content_type(single(headers, &CONTENT_TYPE)?)?;
-    let content_encoding = bounded(&CONTENT_ENCODING, single(rare, &CONTENT_ENCODING)?)?;
-    Ok(Metadata { content_type, content_encoding, user: user_metadata(rare)?, ..Metadata::default() })
+    let content_type = content_type(headers)?;
+    let content_encoding = value_to_store(rare, &CONTENT_ENCODING)?;
+    let user = user_metadata(rare)?;
+    Ok(Metadata { content_type, content_encoding, user, ..Metadata::default() })
 }
 
-/// The content type to store with a value.
-fn content_type(sent: &[u8]) -> Result<Bytes, Problem> {
-    bounded(&CONTENT_TYPE, sent).map(|text| if is_form(&text) { Bytes::new() } else { text })
+/// The content type to store with a value. Empty if there is none.
+fn content_type(headers: &HeaderMap) -> Result<Bytes, Problem> {
+    let sent = value_to_store(headers, &CONTENT_TYPE)?;
+
+    // `curl -d` sends the type of an HTML form by default, whatever the body is.
+    if is_form(&sent) {
+        return Ok(Bytes::new());
+    }
+    Ok(sent)
 }
 
-/// The value of the only header with this name, or nothing.
-fn single<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<&'a [u8], Problem> {
+/// The value of a header, which may be neither repeated nor too long. Empty if the header is absent.
+fn value_to_store(headers: &HeaderMap, name: &HeaderName) -> Result<Bytes, Problem> {
     let mut values = headers.get_all(name).iter().map(HeaderValue::as_bytes);
-    match (values.next().unwrap_or_default(), values.next()) {
-        (value, None) => Ok(value),
-        (value, Some(_)) => Err(refused(name, value, "a single header with this name")),
-    }
-}
+    let value = values.next().unwrap_or_default();
 
-fn bounded(name: &HeaderName, value: &[u8]) -> Result<Bytes, Problem> {
-    match value {
-        long if long.len() > TYPE_BYTES_MAX => Err(refused(name, value, "up to 1,024 bytes")),
-        b"application/json" => Ok(Bytes::from_static(b"application/json")),
-        other => Ok(Bytes::copy_from_slice(other)),
+    if values.next().is_some() {
+        return Err(refused(name, value, "a single header with this name"));
     }
+    if value.len() > TYPE_BYTES_MAX {
+        return Err(refused(name, value, "up to 1,024 bytes"));
+    }
+
+    // This common type needs no allocation.
+    if value == b"application/json" {
+        return Ok(Bytes::from_static(b"application/json"));
+    }
+    Ok(Bytes::copy_from_slice(value))
 }
 
 fn refused(name: &HeaderName, value: &[u8], allowed: &str) -> Problem {
     Problem::parameter(&params::title(name), &String::from_utf8_lossy(value), allowed)
 }
 
-/// The `Rondo-Meta-…` headers, sorted by name.
+/// The names and values of the `Rondo-Meta-…` headers, sorted by name. The names are without that prefix.
 fn user_metadata(headers: &HeaderMap) -> Result<SmallVec<(Bytes, Bytes), 0>, Problem> {
-    let mut user = SmallVec::new();
+    let mut fields = SmallVec::new();
     let mut bytes = 0;
-    for (name, value) in headers {
-        let Some(short) = name.as_str().strip_prefix("rondo-meta-") else { continue };
-        if short.is_empty() {
+    for (header, value) in headers {
+        let Some(name) = header.as_str().strip_prefix("rondo-meta-") else { continue };
+        if name.is_empty() {
             return Err(Problem::parameter("Rondo-Meta-", "", "a name after the last dash"));
         }
-        bytes += short.len() + value.len();
-        user.push((Bytes::copy_from_slice(short.as_bytes()), Bytes::copy_from_slice(value.as_bytes())));
+
+        bytes += name.len() + value.len();
+        fields.push((Bytes::copy_from_slice(name.as_bytes()), Bytes::copy_from_slice(value.as_bytes())));
     }
-    if user.len() > META_FIELDS_MAX || bytes > META_BYTES_MAX {
-        let detail = format!(
-            "{} with {bytes} bytes of names and values",
-            counted(user.len(), "Rondo-Meta-… header", "Rondo-Meta-… headers")
-        );
-        let allowed = format!("{META_FIELDS_MAX} headers with {META_BYTES_MAX} bytes of names and values");
-        return Err(Problem::new(Kind::TooMuchMetadata, detail).naming("Rondo-Meta-…", "").allowing(allowed));
+
+    if fields.len() > META_FIELDS_MAX || bytes > META_BYTES_MAX {
+        return Err(too_much_metadata(fields.len(), bytes));
     }
-    user.sort();
-    Ok(user)
+
+    fields.sort();
+    Ok(fields)
+}
+
+fn too_much_metadata(fields: usize, bytes: usize) -> Problem {
+    let headers = counted(fields, "Rondo-Meta-… header", "Rondo-Meta-… headers");
+    let detail = format!("{headers} with {bytes} bytes of names and values");
+    let allowed = format!("{META_FIELDS_MAX} headers with {META_BYTES_MAX} bytes of names and values");
+    Problem::new(Kind::TooMuchMetadata, detail).naming("Rondo-Meta-…", "").allowing(allowed)
 }
 
 #[cfg(test)]

@@ -1,15 +1,19 @@
-//! The options of a request on an object: `Rondo-…` headers, and query parameters with the same meaning.
+//! The options of a request on objects: R, W, the kind of quorum, the timeout and the TTL.
+//!
+//! A client sets an option with a `Rondo-…` header or with the query parameter of the same meaning. A handler first
+//! collects the headers as text in [`RondoHeaders`]. [`RondoHeaders::request_options`] then parses them together with
+//! the parameters, and fills in the bucket's defaults.
 
 use std::time::Duration;
 
 use http::header::HeaderName;
 use http::{HeaderMap, HeaderValue};
+use rondo_config::HttpLimits;
 use rondo_coordinator::{Bucket, ConsistencyLevel, LevelUse, QuorumKind, RequestedLevel};
 use rondo_storage::store::{Expiration, Ttl, TtlError};
 
-use crate::problem::{Kind, Problem};
+use crate::problem::{Kind, Problem, excerpt};
 use crate::request::query::Query;
-use rondo_config::HttpLimits;
 
 /// The `ttl` of a value that is not to expire, whatever TTL it has had or its bucket gives.
 pub(crate) const NO_TTL: &str = "none";
@@ -33,14 +37,14 @@ pub(crate) struct RondoHeaders<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RequestOptions {
     pub(crate) r: ConsistencyLevel,
-    /// A higher R that pages and reads of many keys try first.
+    /// A higher R that a listing or a read of many keys tries first. If that fails, it falls back to `r`.
     pub(crate) preferred_r: Option<ConsistencyLevel>,
     pub(crate) w: ConsistencyLevel,
     pub(crate) quorum: QuorumKind,
     pub(crate) timeout: Duration,
     /// The TTL of the value that the request stores.
     pub(crate) ttl: Option<Expiration>,
-    /// Whether a read waits for its repairs, as those of a follower do.
+    /// Whether a read waits for its read repairs. See [`Self::for_follower`].
     pub(crate) is_settled: bool,
 }
 
@@ -50,28 +54,34 @@ impl RequestOptions {
         Self { r: self.r.at_least_quorum(bucket.n, bucket.w), preferred_r: None, ..self }
     }
 
-    /// The same within a group, which must be served whenever a GET would be. There a majority is only preferred.
+    /// Like [`Self::with_a_majority`], for a read of the keys in one group. A group must be readable whenever a GET of
+    /// one of its keys would succeed, so the majority is only preferred.
     pub(crate) fn preferring_a_majority(self, bucket: &Bucket) -> Self {
         let raised = self.with_a_majority(bucket);
-        match bucket.is_linearizable() || raised.r.is_equivalent(self.r, bucket.n) {
-            true => raised,
-            false => Self { preferred_r: Some(raised.r), ..self },
+        if bucket.is_linearizable() || raised.r.is_equivalent(self.r, bucket.n) {
+            return raised;
         }
+        Self { preferred_r: Some(raised.r), ..self }
     }
 
-    /// The options of the attempt with the preferred R. It leaves most of the time to the other one.
+    /// The options for the first attempt, if there is a preferred R.
     pub(crate) fn preferred(self) -> Option<Self> {
-        let (r, timeout) = (self.preferred_r?, self.timeout / 4);
+        let r = self.preferred_r?;
+
+        // Most of the time is left for the attempt with the ordinary R.
+        let timeout = self.timeout / 4;
         Some(Self { r, preferred_r: None, quorum: QuorumKind::Strict, timeout, ..self })
     }
 
-    /// The options for a client that follows the bucket. If that keeps its changes, no later event would correct what a
-    /// fallback has answered, or what has vanished with its only copy.
+    /// The options for the reads of a *follower*: a client that keeps a copy of the bucket up to date with a watch.
+    ///
+    /// If the bucket has a change feed, no later event would correct a wrong result from a fallback, or a value that
+    /// vanishes with the only replica that has it. So the reads need a strict majority, and wait for their repairs.
     pub(crate) fn for_follower(self, bucket: &Bucket) -> Self {
-        match bucket.keep_changes {
-            Some(_) => Self { quorum: QuorumKind::Strict, is_settled: true, ..self.with_a_majority(bucket) },
-            None => self,
+        if bucket.keep_changes.is_none() {
+            return self;
         }
+        Self { quorum: QuorumKind::Strict, is_settled: true, ..self.with_a_majority(bucket) }
     }
 }
 
@@ -83,32 +93,37 @@ pub(crate) enum RequestKind {
 }
 
 impl<'a> RondoHeaders<'a> {
-    /// Refuses a `Rondo-…` header that is unknown or repeated, so that a misspelt option is not ignored.
+    /// Collects the headers. Refuses one that is unknown or repeated, so that a misspelt option is not ignored.
     pub(crate) fn read(headers: &'a HeaderMap) -> Result<Self, Problem> {
-        let mut read = Self::default();
+        let mut collected = Self::default();
         for (name, value) in headers {
-            let Some(short) = name.as_str().strip_prefix("rondo-") else { continue };
-            let place = match short {
-                "r" => &mut read.r,
-                "w" => &mut read.w,
-                "quorum" => &mut read.quorum,
-                "timeout" => &mut read.timeout,
-                "context" => &mut read.context,
-                "ttl" => &mut read.ttl,
-                _ if short.starts_with("meta-") => continue,
-                _ => return Err(unknown(name, value)),
+            let Some(option) = name.as_str().strip_prefix("rondo-") else { continue };
+            let field = match option {
+                "r" => &mut collected.r,
+                "w" => &mut collected.w,
+                "quorum" => &mut collected.quorum,
+                "timeout" => &mut collected.timeout,
+                "context" => &mut collected.context,
+                "ttl" => &mut collected.ttl,
+                _ if option.starts_with("meta-") => continue,
+                _ => return Err(unknown_header(name, value)),
             };
-            let shown = || String::from_utf8_lossy(value.as_bytes()).into_owned();
-            let text = value.to_str().map_err(|_| Problem::parameter(&title(name), &shown(), "visible ASCII"))?;
+
+            let Ok(text) = value.to_str() else {
+                let shown = String::from_utf8_lossy(value.as_bytes());
+                return Err(Problem::parameter(&title(name), &shown, "visible ASCII"));
+            };
             if text.is_empty() {
-                read.has_empty_context |= short == "context";
+                collected.has_empty_context |= option == "context";
                 continue;
             }
-            if place.replace(text).is_some() {
+
+            if field.is_some() {
                 return Err(Problem::parameter(&title(name), text, "a single header with this name"));
             }
+            *field = Some(text);
         }
-        Ok(read)
+        Ok(collected)
     }
 
     /// Refuses headers that have no meaning for a listing.
@@ -121,14 +136,12 @@ impl<'a> RondoHeaders<'a> {
 
     /// Refuses headers that only a request on a single key can have.
     pub(crate) fn of_many_keys(self) -> Result<Self, Problem> {
-        match [("Rondo-Context", self.context), ("Rondo-Ttl", self.ttl)].into_iter().find(|(_, value)| value.is_some())
-        {
-            Some((name, value)) => {
-                let allowed = format!("{name} on a request for one key");
-                Err(Problem::parameter(name, value.unwrap_or_default(), allowed))
+        for (name, value) in [("Rondo-Context", self.context), ("Rondo-Ttl", self.ttl)] {
+            if let Some(value) = value {
+                return Err(Problem::parameter(name, value, format!("{name} on a request for one key")));
             }
-            None => Ok(self),
         }
+        Ok(self)
     }
 
     /// Combines headers, parameters and the bucket's defaults.
@@ -138,30 +151,37 @@ impl<'a> RondoHeaders<'a> {
         bucket: &Bucket,
         limits: &HttpLimits,
     ) -> Result<RequestOptions, Problem> {
-        let r = level(bucket, LevelUse::Read, ("Rondo-R", self.r), ("r", query.get("r")))?;
-        let w = level(bucket, LevelUse::Write, ("Rondo-W", self.w), ("w", query.get("w")))?;
+        let sent_r = SentOption::new("Rondo-R", self.r, "r", query);
+        let r = choose_level(sent_r, bucket, LevelUse::Read)?;
 
-        let kind = either(("Rondo-Quorum", self.quorum), ("quorum", query.get("quorum")), quorum_kind, PartialEq::eq)?;
-        let quorum = match kind {
+        let sent_w = SentOption::new("Rondo-W", self.w, "w", query);
+        let w = choose_level(sent_w, bucket, LevelUse::Write)?;
+
+        let sent_quorum = SentOption::new("Rondo-Quorum", self.quorum, "quorum", query);
+        let quorum = match sent_quorum.parse(parse_quorum_kind, PartialEq::eq)? {
             _ if bucket.is_linearizable() => QuorumKind::Strict,
-            Some((_, kind)) => kind,
-            // R + W > N holds only among the replicas.
+            Some(kind) => kind,
+            // `strong` relies on R + W > N, which holds only among the replicas, and not if fallbacks count.
             None if r.is_strong || w.is_strong => QuorumKind::Strict,
             None => bucket.quorum,
         };
 
-        let bounded = |text: &str| timeout(text, limits.timeout_max_ms);
-        let timeout =
-            either(("Rondo-Timeout", self.timeout), ("timeout", query.get("timeout")), bounded, PartialEq::eq)?;
-        let ttl = either(("Rondo-Ttl", self.ttl), ("ttl", query.get("ttl")), parse_ttl, PartialEq::eq)?;
+        let sent_timeout = SentOption::new("Rondo-Timeout", self.timeout, "timeout", query);
+        let timeout = sent_timeout.parse(|text| parse_timeout(text, limits.timeout_max_ms), PartialEq::eq)?;
+        let timeout = timeout.unwrap_or(Duration::from_millis(limits.timeout_default_ms));
+
+        // An explicit `none` overrides the bucket's TTL too.
+        let sent_ttl = SentOption::new("Rondo-Ttl", self.ttl, "ttl", query);
+        let ttl = sent_ttl.parse(parse_ttl, PartialEq::eq)?.unwrap_or(bucket.ttl);
+
         Ok(RequestOptions {
-            is_settled: false,
-            preferred_r: None,
             r: r.level,
+            preferred_r: None,
             w: w.level,
             quorum,
-            timeout: timeout.map_or(Duration::from_millis(limits.timeout_default_ms), |(_, timeout)| timeout),
-            ttl: ttl.map_or(bucket.ttl, |(_, ttl)| ttl).map(Expiration::from),
+            timeout,
+            ttl: ttl.map(Expiration::from),
+            is_settled: false,
         })
     }
 
@@ -175,6 +195,53 @@ impl<'a> RondoHeaders<'a> {
     }
 }
 
+/// One option as the client has sent it: in a header, in the query parameter with the same meaning, in both, or not at
+/// all.
+#[derive(Clone, Copy)]
+struct SentOption<'a> {
+    header_name: &'static str,
+    in_header: Option<&'a str>,
+    parameter_name: &'static str,
+    in_parameter: Option<&'a str>,
+}
+
+impl<'a> SentOption<'a> {
+    fn new(
+        header_name: &'static str,
+        in_header: Option<&'a str>,
+        parameter_name: &'static str,
+        query: &'a Query<'_>,
+    ) -> Self {
+        Self { header_name, in_header, parameter_name, in_parameter: query.get(parameter_name) }
+    }
+
+    /// Parses the option, if it was sent. The header and the parameter may both be sent if they mean the same. The
+    /// error of `parse_text` describes the values that are allowed.
+    fn parse<T>(
+        self,
+        parse_text: impl Fn(&str) -> Result<T, String>,
+        means_the_same: impl Fn(&T, &T) -> bool,
+    ) -> Result<Option<T>, Problem> {
+        let parse_named = |name, text| parse_text(text).map_err(|allowed| Problem::parameter(name, text, allowed));
+        let from_header = self.in_header.map(|text| parse_named(self.header_name, text)).transpose()?;
+        let from_parameter = self.in_parameter.map(|text| parse_named(self.parameter_name, text)).transpose()?;
+
+        if let (Some(one), Some(other)) = (&from_header, &from_parameter)
+            && !means_the_same(one, other)
+        {
+            return Err(self.contradiction());
+        }
+        Ok(from_parameter.or(from_header))
+    }
+
+    fn contradiction(self) -> Problem {
+        let value = self.in_parameter.unwrap_or_default();
+        let detail = format!("{}: {value:?} contradicts the header {}", self.parameter_name, self.header_name);
+        let allowed = self.in_header.unwrap_or_default();
+        Problem::new(Kind::BadParameter, detail).naming(self.parameter_name, value).allowing(allowed)
+    }
+}
+
 /// The R or W with which a request runs.
 struct ChosenLevel {
     level: ConsistencyLevel,
@@ -182,26 +249,28 @@ struct ChosenLevel {
     is_strong: bool,
 }
 
-/// Reads R or W. The default is that of the bucket.
-fn level(
-    bucket: &Bucket,
-    usage: LevelUse,
-    header: (&'static str, Option<&str>),
-    parameter: (&'static str, Option<&str>),
-) -> Result<ChosenLevel, Problem> {
-    let parse = |text: &str| {
-        let requested = text.parse().map_err(|_| bucket.allowed_levels(usage))?;
-        Ok(ChosenLevel { level: bucket.level(requested, usage)?, is_strong: requested == RequestedLevel::Strong })
-    };
-    let same = |one: &ChosenLevel, other: &ChosenLevel| one.level.is_equivalent(other.level, bucket.n);
+/// Parses R or W, or takes the bucket's if the client has sent none.
+fn choose_level(sent: SentOption<'_>, bucket: &Bucket, usage: LevelUse) -> Result<ChosenLevel, Problem> {
+    let parse = |text: &str| parse_level(text, bucket, usage);
+    let means_the_same = |one: &ChosenLevel, other: &ChosenLevel| one.level.is_equivalent(other.level, bucket.n);
+    if let Some(chosen) = sent.parse(parse, means_the_same)? {
+        return Ok(chosen);
+    }
 
-    Ok(match (either(header, parameter, parse, same)?, usage) {
-        (Some((_, chosen)), _) => chosen,
-        (None, LevelUse::Read) => ChosenLevel { level: bucket.r, is_strong: false },
-        (None, LevelUse::Write) => ChosenLevel { level: bucket.w, is_strong: false },
-    })
+    let level = match usage {
+        LevelUse::Read => bucket.r,
+        LevelUse::Write => bucket.w,
+    };
+    Ok(ChosenLevel { level, is_strong: false })
 }
 
+fn parse_level(text: &str, bucket: &Bucket, usage: LevelUse) -> Result<ChosenLevel, String> {
+    let requested = text.parse().map_err(|_| bucket.allowed_levels(usage))?;
+    let level = bucket.level(requested, usage)?;
+    Ok(ChosenLevel { level, is_strong: requested == RequestedLevel::Strong })
+}
+
+/// Returns `None` for [`NO_TTL`].
 fn parse_ttl(text: &str) -> Result<Option<Ttl>, String> {
     if rondo_text::is_word(text, NO_TTL) {
         return Ok(None);
@@ -209,7 +278,7 @@ fn parse_ttl(text: &str) -> Result<Option<Ttl>, String> {
     text.parse().map(Some).map_err(|error: TtlError| format!("{error}; or {NO_TTL}"))
 }
 
-fn quorum_kind(text: &str) -> Result<QuorumKind, String> {
+fn parse_quorum_kind(text: &str) -> Result<QuorumKind, String> {
     match &*rondo_text::word(text) {
         "strict" => Ok(QuorumKind::Strict),
         "sloppy" => Ok(QuorumKind::Sloppy),
@@ -217,34 +286,11 @@ fn quorum_kind(text: &str) -> Result<QuorumKind, String> {
     }
 }
 
-/// Reads an option from a header or from the query parameter with the same meaning, each given with its name. Both may
-/// be sent if they mean the same.
-fn either<T>(
-    header: (&'static str, Option<&str>),
-    parameter: (&'static str, Option<&str>),
-    parse: impl Fn(&str) -> Result<T, String>,
-    same: impl Fn(&T, &T) -> bool,
-) -> Result<Option<(&'static str, T)>, Problem> {
-    let read = |(name, text): (&'static str, Option<&str>)| {
-        let parsed = text.map(|text| parse(text).map_err(|allowed| Problem::parameter(name, text, allowed)));
-        parsed.transpose()
-    };
-    match (read(header)?, read(parameter)?) {
-        (Some(one), Some(other)) if !same(&one, &other) => {
-            let value = parameter.1.unwrap_or_default();
-            let detail = format!("{}: {value:?} contradicts the header {}", parameter.0, header.0);
-            let allowed = header.1.unwrap_or_default();
-            Err(Problem::new(Kind::BadParameter, detail).naming(parameter.0, value).allowing(allowed))
-        }
-        (_, Some(value)) => Ok(Some((parameter.0, value))),
-        (value, None) => Ok(value.map(|value| (header.0, value))),
+fn parse_timeout(text: &str, max_ms: u64) -> Result<Duration, String> {
+    match rondo_text::duration(text) {
+        Some(timeout) if (1..=u128::from(max_ms)).contains(&timeout.as_millis()) => Ok(timeout),
+        _ => Err(format!("1ms to {max_ms}ms, such as 250ms or 2s (units: ms, s, m, h)")),
     }
-}
-
-fn timeout(text: &str, max_ms: u64) -> Result<Duration, String> {
-    let timeout = rondo_text::duration(text);
-    let allowed = || format!("1ms to {max_ms}ms, such as 250ms or 2s (units: ms, s, m, h)");
-    timeout.filter(|timeout| (1..=max_ms.into()).contains(&timeout.as_millis())).ok_or_else(allowed)
 }
 
 /// The name of a header in its usual spelling: `Rondo-Meta-X` for `rondo-meta-x`.
@@ -255,14 +301,16 @@ pub(crate) fn title(name: &HeaderName) -> String {
 
 fn capitalized(word: &str) -> String {
     let mut letters = word.chars();
-    letters.next().map(|first| first.to_ascii_uppercase().to_string() + letters.as_str()).unwrap_or_default()
+    let Some(first) = letters.next() else { return String::new() };
+    first.to_ascii_uppercase().to_string() + letters.as_str()
 }
 
-fn unknown(name: &HeaderName, value: &HeaderValue) -> Problem {
+fn unknown_header(name: &HeaderName, value: &HeaderValue) -> Problem {
     const ALLOWED: &str = "Rondo-R, Rondo-W, Rondo-Quorum, Rondo-Context, Rondo-Timeout, Rondo-Ttl, Rondo-Meta-…";
+
     let name = title(name);
     let detail = format!("{name} is not a request header; allowed: {ALLOWED}");
-    let value: String = String::from_utf8_lossy(value.as_bytes()).chars().take(100).collect();
+    let value = excerpt(&String::from_utf8_lossy(value.as_bytes()));
     Problem::new(Kind::BadParameter, detail).naming(&name, &value).allowing(ALLOWED)
 }
 
@@ -401,11 +449,11 @@ mod tests {
     #[test]
     fn timeouts_are_digits_and_a_unit() {
         for (text, ms) in [("1ms", 1), ("2s", 2_000), ("1m", 60_000), ("1h", 3_600_000)] {
-            assert_eq!(timeout(text, u64::MAX), Ok(Duration::from_millis(ms)));
+            assert_eq!(parse_timeout(text, u64::MAX), Ok(Duration::from_millis(ms)));
         }
         for text in ["", "0ms", "ms", "1", "+1s", "1s1", "1,5s", "1M", "99999999999999999999s", "9999999999999999999h"]
         {
-            assert!(timeout(text, u64::MAX).is_err(), "{text}");
+            assert!(parse_timeout(text, u64::MAX).is_err(), "{text}");
         }
     }
 

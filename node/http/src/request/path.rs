@@ -1,4 +1,6 @@
-//! Reads the names of bucket and key from a request's path. Paths are never resolved: `..` is a key like any other.
+//! Reads the bucket name and the key from a request's path, for the router and the handlers.
+//!
+//! Names are percent-decoded, but paths are never resolved or normalised: `..` is a key like any other (Y4).
 
 use std::borrow::Cow;
 
@@ -8,7 +10,7 @@ use rondo_storage::Key;
 use rondo_storage::key::{KeyError, check_bucket};
 
 use crate::mistake::Mistake;
-use crate::problem::{Kind, Problem};
+use crate::problem::{Kind, Problem, excerpt};
 use crate::router::OBJECTS;
 use crate::state::HttpState;
 
@@ -21,7 +23,7 @@ pub(crate) enum PathTarget {
     Object(Key),
 }
 
-/// Parses `{bucket}` or `{bucket}/{key...}` as a request line has it, percent-encoded.
+/// Parses `{bucket}` or `{bucket}/{key...}`. `rest` is the path after `/v1/kv/`, still percent-encoded.
 pub(crate) fn parse(rest: &str) -> Result<PathTarget, Problem> {
     match rest.split_once('/') {
         None => bucket(rest).map(PathTarget::Bucket),
@@ -46,7 +48,7 @@ pub(crate) fn bucket(raw: &str) -> Result<String, Problem> {
     Ok(name.into_owned())
 }
 
-/// Refuses a grouped bucket while members of an earlier release may run. They would take its keys for damaged.
+/// Refuses a grouped bucket while members of an earlier release may run, because they would treat its keys as damaged.
 pub(crate) fn check_upgraded(state: &HttpState, bucket: &str) -> Result<(), Problem> {
     if KeyGroup::applies_to(bucket) && state.view()?.cluster_version() < ClusterVersion::GROUPS {
         let version = ClusterVersion::GROUPS;
@@ -74,16 +76,19 @@ pub(crate) fn decode(raw: &str) -> Result<Cow<'_, str>, Problem> {
     if !raw.contains('%') {
         return Ok(Cow::Borrowed(raw));
     }
-    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
-    if !raw.split('%').skip(1).all(is_escape) {
+
+    // The library would leave an invalid escape as it is, instead of failing.
+    let starts_with_hex_pair = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if !raw.split('%').skip(1).all(starts_with_hex_pair) {
         return Err(Problem::new(Kind::BadRequest, bad_encoding(raw)));
     }
+
     let not_text = |_| Problem::new(Kind::BadRequest, "the path or parameter is not valid UTF-8 after decoding");
     percent_encoding::percent_decode_str(raw).decode_utf8().map_err(not_text)
 }
 
 fn bad_encoding(raw: &str) -> String {
-    let shown: String = raw.chars().take(100).collect();
+    let shown = excerpt(raw);
     format!("bad percent-encoding in {shown:?}: a % must be followed by two hex digits; write a literal % as %25")
 }
 
@@ -91,14 +96,25 @@ fn bad_encoding(raw: &str) -> String {
 #[derive(Clone)]
 pub(crate) struct ArrivedUri(pub(crate) Uri);
 
-/// Lets a read of `/v1/buckets/` or `/v1/kv/fruit/` mean the same as without the last slash. A key keeps its slashes. So does
-/// the path of a write, where the slash mostly stands before a variable that is not set. After a bucket, a read may have that mistake too.
+/// Removes the trailing slash from a read of a path such as `/v1/buckets/` or `/v1/kv/fruit/`, before it is routed.
+///
+/// Returns a mistake if the slash follows a bucket in `/v1/kv/`. The request then lists the bucket, but the client may
+/// have meant to read a key whose name comes from a variable that is not set.
 pub(crate) fn drop_last_slash<B>(request: &mut Request<B>) -> Option<Mistake> {
-    let path = request.uri().path().strip_suffix('/').filter(|_| request.method().is_safe())?;
-    if !path.strip_prefix("/v1/").is_some_and(|rest| rest != "kv" && rest.split('/').count() <= 2) {
+    let path = request.uri().path().strip_suffix('/')?;
+
+    // A write keeps its slash, because there it mostly stands before a variable that is not set.
+    if !request.method().is_safe() {
         return None;
     }
-    let mistake = path.starts_with(OBJECTS).then_some(Mistake::EmptyKey);
+
+    // In `/v1/kv/` the bucket is missing. In a path with more segments, the slash may be part of a key.
+    let rest = path.strip_prefix("/v1/")?;
+    if rest == "kv" || rest.split('/').count() > 2 {
+        return None;
+    }
+    let mistake = if path.starts_with(OBJECTS) { Some(Mistake::EmptyKey) } else { None };
+
     let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
     let mut parts = request.uri().clone().into_parts();
     parts.path_and_query = format!("{path}{query}").parse().ok();
@@ -106,6 +122,7 @@ pub(crate) fn drop_last_slash<B>(request: &mut Request<B>) -> Option<Mistake> {
         let arrived = std::mem::replace(request.uri_mut(), uri);
         request.extensions_mut().insert(ArrivedUri(arrived));
     }
+
     mistake
 }
 

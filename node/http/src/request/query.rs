@@ -1,11 +1,13 @@
-//! Query parameters. Every route lists the ones it supports. Any other is refused, so that no parameter is silently
-//! ignored.
+//! Decodes and checks the query parameters of a request.
+//!
+//! Every route lists the parameters that it supports in a [`SupportedParams`]. Any other is refused, so that no
+//! parameter is silently ignored (Y2).
 
 use std::borrow::Cow;
 
 use smallvec::SmallVec;
 
-use crate::problem::{Kind, Problem};
+use crate::problem::{Kind, Problem, excerpt};
 use crate::request::{guesses, path};
 
 /// The parameters that a route supports.
@@ -19,64 +21,89 @@ pub(crate) struct SupportedParams {
 impl SupportedParams {
     /// For a route without parameters.
     pub(crate) const NONE: Self = Self { values: &[], flags: &[] };
+
+    fn is_flag(&self, name: &str) -> bool {
+        self.flags.contains(&name)
+    }
+
+    /// Checks one decoded parameter, without regard to the others.
+    fn check(&self, name: &str, value: &str) -> Result<(), Problem> {
+        if self.is_flag(name) {
+            if value.is_empty() || rondo_text::boolean(value).is_some() {
+                return Ok(());
+            }
+            return Err(Problem::parameter(name, value, "the name alone, true or false"));
+        }
+
+        if !self.values.contains(&name) {
+            return Err(unknown_parameter(name, value, self));
+        }
+
+        if value.is_empty() && !MAY_BE_REPEATED.contains(&name) && !MAY_BE_EMPTY.contains(&name) {
+            let detail = format!("{name} is empty");
+            return Err(Problem::new(Kind::BadParameter, detail).naming(name, "").allowing("a value"));
+        }
+        Ok(())
+    }
 }
 
-/// An empty `field` is the JSON Pointer to the whole value (RFC 6901, section 5).
+/// Parameters that may be empty, because scripts take them from variables. An empty `field` is the JSON Pointer to the
+/// whole value (RFC 6901, section 5).
 const MAY_BE_EMPTY: [&str; 6] = ["prefix", "cursor", "after", "delimiter", "field", "group"];
-/// These come once for each field of an index or of a condition. An empty `eq` is the empty text.
-const REPEATED: [&str; 2] = ["eq", "if_field"];
+/// Parameters that come once for each field of an index or of a condition. They may be empty too: an empty `eq` is the
+/// empty string.
+const MAY_BE_REPEATED: [&str; 2] = ["eq", "if_field"];
 
-/// The parameters of a request, checked and decoded.
+/// The names and values of a request's parameters, checked and decoded, in the order in which they were sent.
 #[derive(Debug, Default)]
 pub(crate) struct Query<'a>(SmallVec<(Cow<'a, str>, Cow<'a, str>), 4>);
 
 impl<'a> Query<'a> {
-    /// Refuses parameters that are unknown to the route, empty or repeated. Those in `MAY_BE_EMPTY` may be
-    /// empty, because scripts take them from variables.
+    /// Parses the part of a URI after the `?`. Refuses parameters that are unknown to the route, and those that are
+    /// empty or repeated but must not be.
     pub(crate) fn parse(query: Option<&'a str>, known: &SupportedParams) -> Result<Self, Problem> {
-        let mut pairs = Self::default();
-        let Some(query) = query else { return Ok(pairs) };
+        let mut parsed = Self::default();
+        let Some(query) = query else { return Ok(parsed) };
+
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (raw_name, raw_value) = pair.split_once('=').unwrap_or((pair, ""));
             let name = form_decode(raw_name)?;
             let value = form_decode(raw_value).map_err(|problem| badly_encoded(problem, &name, raw_value))?;
-            let is_flag = known.flags.contains(&&*name);
-            if !is_flag && !known.values.contains(&&*name) {
-                return Err(unknown(&name, &value, known));
-            }
-            if is_flag && !value.is_empty() && rondo_text::boolean(&value).is_none() {
-                return Err(Problem::parameter(&name, &value, "the name alone, true or false"));
-            }
-            if !is_flag && value.is_empty() && !REPEATED.contains(&&*name) && !MAY_BE_EMPTY.contains(&&*name) {
-                let detail = format!("{name} is empty");
-                return Err(Problem::new(Kind::BadParameter, detail).naming(&name, "").allowing("a value"));
-            }
-            if pairs.has(&name) && !REPEATED.contains(&&*name) {
+
+            known.check(&name, &value)?;
+            if parsed.has(&name) && !MAY_BE_REPEATED.contains(&&*name) {
                 let detail = format!("{name} is repeated");
                 return Err(Problem::new(Kind::BadParameter, detail).naming(&name, &value).allowing("one value"));
             }
-            pairs.0.push((name, value));
+            parsed.0.push((name, value));
         }
-        pairs.0.retain(|(name, value)| !known.flags.contains(&&**name) || rondo_text::boolean(value) != Some(false));
-        Ok(pairs)
+
+        // A flag that is off counts as absent. It is removed only now, so that `a=false&a` is refused as repeated.
+        parsed.0.retain(|(name, value)| {
+            let is_off = known.is_flag(name) && rondo_text::boolean(value) == Some(false);
+            !is_off
+        });
+        Ok(parsed)
     }
 
-    /// The value of a parameter. A flag has a value if it is on. An empty value counts as absent.
+    /// The value of a parameter. A flag has a value, which may be empty, if it is on. A parameter in `MAY_BE_EMPTY`
+    /// counts as absent if it is empty.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        let is_there = |(known, value): &&(Cow<'_, str>, Cow<'_, str>)| {
-            known == name && !(value.is_empty() && MAY_BE_EMPTY.contains(&name))
-        };
-        self.0.iter().find(is_there).map(|(_, value)| &**value)
+        let (_, value) = self.0.iter().find(|(sent, _)| sent == name)?;
+        if value.is_empty() && MAY_BE_EMPTY.contains(&name) {
+            return None;
+        }
+        Some(value)
     }
 
     /// The values of a parameter that may be repeated, in order.
     pub(crate) fn all(&self, name: &str) -> impl Iterator<Item = &str> {
-        self.0.iter().filter(move |(known, _)| known == name).map(|(_, value)| &**value)
+        self.0.iter().filter(move |(sent, _)| sent == name).map(|(_, value)| &**value)
     }
 
     /// Whether a parameter was sent, with or without a value.
     pub(crate) fn has(&self, name: &str) -> bool {
-        self.0.iter().any(|(known, _)| known == name)
+        self.0.iter().any(|(sent, _)| sent == name)
     }
 
     /// The value of a parameter that the route needs.
@@ -95,21 +122,21 @@ fn form_decode(raw: &str) -> Result<Cow<'_, str>, Problem> {
     path::decode(&spaced).map(|text| Cow::Owned(text.into_owned()))
 }
 
-fn badly_encoded(problem: Problem, name: &str, raw: &str) -> Problem {
-    let cut = |text: &str| text.chars().take(100).collect::<String>();
-    problem.naming(&cut(name), &cut(raw)).allowing("UTF-8, percent-encoded")
+/// Adds to a decoding error which parameter has caused it.
+fn badly_encoded(problem: Problem, name: &str, raw_value: &str) -> Problem {
+    problem.naming(&excerpt(name), &excerpt(raw_value)).allowing("UTF-8, percent-encoded")
 }
 
-fn unknown(name: &str, value: &str, known: &SupportedParams) -> Problem {
+fn unknown_parameter(name: &str, value: &str, known: &SupportedParams) -> Problem {
     let names: Vec<&str> = known.values.iter().chain(known.flags).copied().collect();
     let allowed = if names.is_empty() { "no parameter".to_owned() } else { names.join(", ") };
-    let shown: String = name.chars().take(100).collect();
-    let value: String = value.chars().take(100).collect();
+
+    let shown = excerpt(name);
     let detail = match guesses::of_parameter(name, &names) {
         Some(advice) => format!("{shown:?} is not a parameter of this request; {advice}. Allowed: {allowed}"),
         None => format!("{shown:?} is not a parameter of this request; allowed: {allowed}"),
     };
-    Problem::new(Kind::BadParameter, detail).naming(&shown, &value).allowing(allowed)
+    Problem::new(Kind::BadParameter, detail).naming(&shown, &excerpt(value)).allowing(allowed)
 }
 
 #[cfg(test)]

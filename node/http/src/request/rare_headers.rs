@@ -1,12 +1,16 @@
-//! One pass over the headers of a request, which spares most requests a dozen look-ups.
+//! An optimisation that spares most requests a dozen header look-ups.
+//!
+//! Most requests have only a few *usual* headers, which `is_usual` lists. All others are *rare*. The router makes one
+//! pass over a request's headers. If it finds no rare one, it skips the checks that concern them, and other code looks
+//! for them in an empty map, which is cheap.
 
 use std::sync::LazyLock;
 
 use http::{HeaderMap, HeaderName};
 
-static NONE: LazyLock<HeaderMap> = LazyLock::new(HeaderMap::new);
+static NO_HEADERS: LazyLock<HeaderMap> = LazyLock::new(HeaderMap::new);
 
-/// Whether a request has any header beside the usual ones. An unknown header counts as rare, so a new one needs no entry here.
+/// Whether a request has any rare header. An unknown header counts as rare, so a new one needs no entry in this file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RareHeaders(bool);
 
@@ -19,9 +23,10 @@ impl RareHeaders {
         self.0
     }
 
-    /// The headers in which to look for a rare one. A usual one may be missing there.
+    /// The map in which to look up a rare header: `headers`, or an empty map if the request has no rare ones. Never
+    /// look up a usual header in it.
     pub(crate) fn among(self, headers: &HeaderMap) -> &HeaderMap {
-        if self.0 { headers } else { &NONE }
+        if self.are_sent() { headers } else { &NO_HEADERS }
     }
 }
 

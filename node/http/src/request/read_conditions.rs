@@ -1,11 +1,14 @@
-//! The conditions of a read (RFC 9110, sections 13.1.1 and 13.1.2).
+//! The conditions of a GET (RFC 9110, sections 13.1.1 and 13.1.2).
+//!
+//! The handler compares them with what it has read. It responds with a 412 if `If-Match` does not hold, and with a 304
+//! if `If-None-Match` shows that the client already has the value.
 
 use rondo_storage::store::Condition;
 
 use crate::problem::Problem;
 use crate::request::conditions::{Preconditions, elements, unquoted};
 
-/// What decides between a 200, a 304 and a 412.
+/// The parsed `If-Match` and `If-None-Match` of a read.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReadConditions {
     pub(crate) if_match: Option<Condition>,
@@ -18,13 +21,17 @@ impl ReadConditions {
         if sent.is_empty() {
             return Ok(Self::default());
         }
-        let etag = |text| {
-            etag_of(text)
-                .map(String::from)
-                .ok_or_else(|| Problem::parameter("If-None-Match", text, "* or ETags in double quotes"))
-        };
-        let known = elements(&sent.if_none_match).map(etag).collect::<Result<_, _>>()?;
-        Ok(Self { if_match: sent.of_read()?, known })
+
+        let mut known = Vec::new();
+        for element in elements(&sent.if_none_match) {
+            let Some(etag) = etag_of(element) else {
+                return Err(Problem::parameter("If-None-Match", element, "* or ETags in double quotes"));
+            };
+            known.push(etag.to_owned());
+        }
+
+        let if_match = sent.of_read()?;
+        Ok(Self { if_match, known })
     }
 
     /// Whether the client already has the response with this ETag.
@@ -33,14 +40,21 @@ impl ReadConditions {
     }
 }
 
-/// The text between the quotes of an ETag. `If-None-Match` uses a weak comparison (RFC 9110, section 13.1.2), so `W/` makes no
-/// difference.
+/// The text between the quotes of an ETag, or `*` for a bare `*`. `None` if the ETag is malformed.
+///
+/// `If-None-Match` uses a weak comparison (RFC 9110, section 13.1.2), so `W/` makes no difference.
 fn etag_of(text: &str) -> Option<&str> {
     if text == "*" {
         return Some(text);
     }
-    let opaque = unquoted(text)?;
-    (!opaque.contains('"') && opaque != "*").then_some(opaque)
+
+    let tag = unquoted(text)?;
+
+    // Without its quotes, `"*"` would be mistaken for the `*` that matches every version.
+    if tag.contains('"') || tag == "*" {
+        return None;
+    }
+    Some(tag)
 }
 
 #[cfg(test)]

@@ -1,4 +1,6 @@
-//! The headers that describe a version, in a response or in a part of a multipart response.
+//! Builds the headers that describe one version of a value, in a response or in a part of a multipart response.
+//!
+//! They are the metadata that was stored with the version, and the times when it was written and when it expires.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -14,11 +16,11 @@ use crate::routes::kv::siblings;
 /// The last second of the year 9999, since 1970. A date in HTTP has four digits for the year.
 const SECONDS_MAX: u64 = 253_402_300_799;
 
-/// Usual types in which no browser runs a script. Their responses are spared a header.
+/// Common content types in which no browser runs a script. Their responses need no `Content-Security-Policy`.
 const HARMLESS_TYPES: [&str; 4] = ["", "application/json", "application/octet-stream", "text/plain"];
 
-/// Keeps a browser from running the scripts in a value, such as an HTML page or an SVG picture. They would have the origin of
-/// the console, and could use the token of an operator who opens them.
+/// Keeps a browser from running the scripts in a value, such as an HTML page or an SVG picture. The scripts would have
+/// the origin of the console, and could use the access token of an operator who opens the value.
 pub(crate) fn confine(headers: &mut HeaderMap, sibling: &Sibling) {
     if !HARMLESS_TYPES.iter().any(|harmless| sibling.metadata.content_type == harmless) {
         headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
@@ -28,13 +30,13 @@ pub(crate) fn confine(headers: &mut HeaderMap, sibling: &Sibling) {
 /// Adds everything that was stored with the value, and its times.
 pub(crate) fn describe(headers: &mut HeaderMap, sibling: &Sibling) {
     let metadata = &sibling.metadata;
-    headers.insert(
-        CONTENT_TYPE,
-        stored(&metadata.content_type, const { HeaderValue::from_static(siblings::DEFAULT_TYPE) }),
-    );
+
+    let default_type = const { HeaderValue::from_static(siblings::DEFAULT_TYPE) };
+    headers.insert(CONTENT_TYPE, stored_or(&metadata.content_type, default_type));
     if !metadata.content_encoding.is_empty() {
-        headers.insert(CONTENT_ENCODING, stored(&metadata.content_encoding, HeaderValue::from_static("identity")));
+        headers.insert(CONTENT_ENCODING, stored_or(&metadata.content_encoding, HeaderValue::from_static("identity")));
     }
+
     for (name, value) in &metadata.user {
         let name = HeaderName::from_bytes(&[b"rondo-meta-", &name[..]].concat());
         // These were valid headers when they were stored, so both conversions succeed.
@@ -42,6 +44,7 @@ pub(crate) fn describe(headers: &mut HeaderMap, sibling: &Sibling) {
             headers.append(name, value);
         }
     }
+
     add_times(headers, sibling);
 }
 
@@ -55,15 +58,17 @@ pub(crate) fn add_times(headers: &mut HeaderMap, sibling: &Sibling) {
 }
 
 /// A header value as it was stored, or the default if there was none.
-fn stored(value: &Bytes, default: HeaderValue) -> HeaderValue {
-    match value.is_empty() {
-        true => default,
-        false => HeaderValue::from_maybe_shared(value.clone()).unwrap_or(default),
+fn stored_or(value: &Bytes, default: HeaderValue) -> HeaderValue {
+    if value.is_empty() {
+        return default;
     }
+    HeaderValue::from_maybe_shared(value.clone()).unwrap_or(default)
 }
 
-fn http_date(us: u64) -> HeaderValue {
-    let time = UNIX_EPOCH + Duration::from_secs((us / 1_000_000).min(SECONDS_MAX));
+/// Formats a time in microseconds since 1970.
+fn http_date(time_us: u64) -> HeaderValue {
+    let seconds = (time_us / 1_000_000).min(SECONDS_MAX);
+    let time = UNIX_EPOCH + Duration::from_secs(seconds);
     objects::header_text(HttpDate::from(time).to_string())
 }
 

@@ -1,10 +1,15 @@
-//! The header `Rondo-Restoring`, with which an operator puts keys back.
+//! The header `Rondo-Restoring`, which marks the requests with which an operator restores keys from a backup.
 //!
-//! - A linearizable bucket that has lost most copies of some keys refuses other requests, but takes these.
-//! - A bucket that has reached its quota takes them too.
-//! - A read tells when its key was last written or deleted.
-//! - A condition also holds against concurrent writes that have none ([`Service::serialize_writes`](rondo_server::Service::serialize_writes)).
-//!   If it misses one during a failover, that write wins ([`Metadata::is_restored`](rondo_storage::versions::Metadata::is_restored)).
+//! Such a request differs from others in these ways:
+//!
+//! - A *lost* bucket accepts it. That is a linearizable bucket that has lost most replicas of some keys, and therefore
+//!   refuses all other requests ([`check`]).
+//! - A bucket that has reached its quota accepts it.
+//! - The response to a read says when the key was last written or deleted ([`last_write`]).
+//! - The condition of a write also holds against concurrent writes that have no condition
+//!   ([`Service::serialize_writes`](rondo_server::Service::serialize_writes)). If it misses such a write during a
+//!   failover, that write wins over the restored version
+//!   ([`Metadata::is_restored`](rondo_storage::versions::Metadata::is_restored)).
 
 use http::request::Parts;
 use http::{HeaderName, HeaderValue};
@@ -19,15 +24,23 @@ use crate::state::HttpState;
 /// The response header with the time of [`last_write`].
 pub(crate) const WRITTEN: HeaderName = HeaderName::from_static("rondo-written");
 
-/// Marks a request that has the header.
+/// An extension of the request, which says that it has `Rondo-Restoring: true`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Restoring;
 
 /// Takes the header out of a request, and notes it for [`Client::of`].
 pub(crate) fn take(parts: &mut Parts) -> Result<(), Problem> {
-    let Some(value) = parts.headers.remove("rondo-restoring").filter(|value| !value.is_empty()) else { return Ok(()) };
+    let Some(value) = parts.headers.remove("rondo-restoring") else { return Ok(()) };
+    if value.is_empty() {
+        return Ok(());
+    }
+
     let text = String::from_utf8_lossy(value.as_bytes());
-    if rondo_text::boolean(&text).ok_or_else(|| Problem::parameter("Rondo-Restoring", &text, "true, false"))? {
+    let Some(is_restoring) = rondo_text::boolean(&text) else {
+        return Err(Problem::parameter("Rondo-Restoring", &text, "true, false"));
+    };
+
+    if is_restoring {
         parts.extensions.insert(Restoring);
     }
     Ok(())
@@ -36,11 +49,14 @@ pub(crate) fn take(parts: &mut Parts) -> Result<(), Problem> {
 /// When a key was last written or deleted. That is unknown once its tombstone has been reaped.
 pub(crate) fn last_write(object: &Object) -> HeaderValue {
     let last_us = object.siblings.iter().map(|version| version.metadata.modified_us).max();
-    let known_us = last_us.filter(|at_us| *at_us != 0 && !object.is_unwritten_register());
-    known_us.map_or(HeaderValue::from_static("unknown"), |at_us| header_text(rfc3339(at_us)))
+    match last_us {
+        Some(at_us) if at_us != 0 && !object.is_unwritten_register() => header_text(rfc3339(at_us)),
+        _ => HeaderValue::from_static("unknown"),
+    }
 }
 
-/// Refuses a request on the keys of a bucket that is lost. One that is being converted refuses a restore too.
+/// Refuses a request on the keys of a lost bucket, unless it restores them. A bucket that is being converted between
+/// eventual and linearizable refuses every request, even a restore.
 pub(crate) fn check(state: &HttpState, bucket: &str, client: &Client) -> Result<(), Problem> {
     if state.service().is_converting(bucket) {
         let detail =

@@ -1,4 +1,6 @@
-//! Repeats the steps of a long request. One replica that restarts, or a short overload, must not end it.
+//! Retries the steps of a long request, such as the pages of a listing or the keys of a dump or bulk delete.
+//!
+//! One replica that restarts, or a short overload, must not end the whole request.
 
 use std::time::Duration;
 
@@ -6,7 +8,7 @@ use rondo_backoff::Backoff;
 
 use crate::problem::Problem;
 
-/// How often a step is attempted. Each attempt has the timeout of the request.
+/// The most attempts for one step. Each attempt has the timeout of the request.
 const ATTEMPTS_MAX: usize = 5;
 /// Pause before the second attempt. It doubles each time.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -23,6 +25,8 @@ where
             result => return result,
         }
     }
+
+    // The result of the last attempt stands, whatever it is.
     attempt().await
 }
 

@@ -1,12 +1,13 @@
 //! `If-Unmodified-Since` on a write (RFC 9110, section 13.1.4).
 //!
-//! The node reads the key, and turns the date into the condition that the key still has the versions that were read. So
-//! no write can come between the comparison and this one.
+//! Replicas evaluate no conditions on dates. So the handler of a write first reads the key and compares the date
+//! itself. It then makes the write conditional on the versions that it has read, so that no other write can come
+//! between the comparison and this write.
 
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
-use http::HeaderMap;
 use http::header::IF_UNMODIFIED_SINCE;
+use http::{HeaderMap, HeaderValue};
 use rondo_storage::store::Condition;
 
 use crate::problem::Problem;
@@ -17,34 +18,56 @@ use crate::routes::kv::objects::{ObjectRequest, failed};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
-/// Returns the condition of a write. One by ETags is more exact than a date, so it has precedence.
+/// Returns the condition of a write. `by_etags` is its condition from `If-Match` or `If-None-Match`.
 pub(crate) async fn condition(
     state: &HttpState,
-    asked: &mut ObjectRequest,
+    request: &mut ObjectRequest,
     headers: &HeaderMap,
     by_etags: Option<Condition>,
     timing: &mut RequestTiming,
 ) -> Result<Option<Condition>, Problem> {
-    let Some(date) = headers.get(IF_UNMODIFIED_SINCE).filter(|_| by_etags.is_none()) else { return Ok(by_etags) };
-    let text = String::from_utf8_lossy(date.as_bytes());
-    let since = httpdate::parse_http_date(&text).ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-    let Some(since) = since.filter(|_| headers.get_all(IF_UNMODIFIED_SINCE).iter().count() == 1) else {
-        return Err(Problem::parameter(
-            "If-Unmodified-Since",
-            &text,
-            "a single date, such as Sun, 06 Nov 1994 08:49:37 GMT",
-        ));
-    };
-    asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n, asked.options.w);
+    // ETags are more exact than a date, so they take precedence.
+    if by_etags.is_some() {
+        return Ok(by_etags);
+    }
+    let Some(date) = headers.get(IF_UNMODIFIED_SINCE) else { return Ok(None) };
+    let since_s = parse_date(date, headers)?.as_secs();
+
+    request.options.r = request.options.r.at_least_quorum(request.bucket.n, request.options.w);
     // Boxed, so that the future of every other write stays small.
-    let read = Box::pin(get::fetch(state, asked, timing)).await;
-    let read = read.map_err(|failure| failed(state, failure, asked, RequestKind::Write));
-    let object = read.map_err(|problem| Need::Condition.explain(state, asked, problem))?.object;
-    let is_modified = object.siblings.iter().any(|version| version.metadata.modified_us / 1_000_000 > since.as_secs());
-    Ok(Some(match object.etag(state.service().wall_us(), asked.bucket.conflict) {
-        // This never holds. The replica answers, because it recognises a repeated write by its Idempotency-Key.
-        _ if is_modified => Condition::AnyOf([].into()),
-        Some(etag) => Condition::AnyOf([etag].into()),
-        None => Condition::Absent,
-    }))
+    let object = match Box::pin(get::fetch(state, request, timing)).await {
+        Ok(read) => read.object,
+        Err(failure) => {
+            let problem = failed(state, failure, request, RequestKind::Write);
+            return Err(Need::Condition.explain(state, request, problem));
+        }
+    };
+
+    let is_modified = object.siblings.iter().any(|version| version.metadata.modified_us / 1_000_000 > since_s);
+    let current_etag = object.etag(state.service().wall_us(), request.bucket.conflict);
+
+    // The write is not refused here, but gets a condition that never holds. It may be the retry of a write that has
+    // succeeded, and only the replica can recognise that, by its `Idempotency-Key`.
+    if is_modified {
+        return Ok(Some(Condition::AnyOf([].into())));
+    }
+
+    match current_etag {
+        Some(etag) => Ok(Some(Condition::AnyOf([etag].into()))),
+        None => Ok(Some(Condition::Absent)),
+    }
+}
+
+/// Parses the header's value as a time since 1970. Refuses the header if it is repeated in `headers`.
+fn parse_date(date: &HeaderValue, headers: &HeaderMap) -> Result<Duration, Problem> {
+    let text = String::from_utf8_lossy(date.as_bytes());
+    let is_single = headers.get_all(IF_UNMODIFIED_SINCE).iter().count() == 1;
+
+    if is_single
+        && let Ok(time) = httpdate::parse_http_date(&text)
+        && let Ok(since_epoch) = time.duration_since(UNIX_EPOCH)
+    {
+        return Ok(since_epoch);
+    }
+    Err(Problem::parameter("If-Unmodified-Since", &text, "a single date, such as Sun, 06 Nov 1994 08:49:37 GMT"))
 }

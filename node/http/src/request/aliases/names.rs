@@ -1,8 +1,13 @@
-//! What the name of a header means, if it is not one of Rondo's own.
+//! Recognises header names that are not Rondo's own, but look like one of its options, such as `Write-Quorum`.
+//!
+//! The parent module then translates the header, or warns the client that it has no effect.
 
 use http::{HeaderName, Method};
 
-/// The header that a client has probably meant, without its `rondo-`. Of two for the same header, the earlier variant wins.
+/// What a client has probably meant by a header. The text in a variant is the *option*: the name of Rondo's header
+/// without `rondo-`, such as `w` or `ttl`.
+///
+/// The variants are in order of precedence: if two headers stand for the same option, the earlier variant wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Meaning<'a> {
     /// `X-Rondo-…`.
@@ -11,7 +16,8 @@ pub(super) enum Meaning<'a> {
     Quorum(&'a str),
     /// A consistency level: R on a read, and W on a write.
     Level(&'a str),
-    /// Never obeyed, because its unit or format is unknown, or because it may be meant for a proxy.
+    /// A name that only resembles an option, such as `Max-Age`. Never obeyed, because the unit or format of its value
+    /// is unknown, or because it may be meant for a proxy.
     Similar(&'a str),
     /// A standard header with an `X-` before it. Never obeyed, because writes that succeed today would be refused.
     Standard(&'a str),
@@ -22,13 +28,16 @@ pub(super) enum Meaning<'a> {
 }
 
 impl<'a> Meaning<'a> {
-    /// Proxies and tracers add headers such as `X-Cloud-Trace-Context`. None of them may match, because a strict bucket would
-    /// then refuse every request.
+    /// Returns `None` for Rondo's own headers, and for those that resemble no option.
+    ///
+    /// Proxies and tracers add headers such as `X-Cloud-Trace-Context`. None of them may match, because a strict bucket
+    /// would then refuse every request.
     pub(super) fn of(name: &'a HeaderName, method: &Method) -> Option<Self> {
         let name = name.as_str();
         if name.starts_with("rondo-") || name == "x-rondo-path" {
             return None;
         }
+
         if matches!(*method, Method::PUT | Method::POST) {
             match name.strip_prefix("x-amz-") {
                 Some("copy-source") => return Some(Self::CopySource),
@@ -37,24 +46,44 @@ impl<'a> Meaning<'a> {
             }
         }
 
-        let prefixed = name.strip_prefix("x-rondo-");
-        let level = if method.is_safe() { "r" } else { "w" };
-        let spelled = rondo_text::word(prefixed.unwrap_or(name));
-        let bare = spelled.strip_prefix("x-").unwrap_or(&spelled);
+        let after_prefix = name.strip_prefix("x-rondo-");
+        let normalised = rondo_text::word(after_prefix.unwrap_or(name));
+        let bare = normalised.strip_prefix("x-").unwrap_or(&normalised);
+
+        // After `X-Rondo-`, these names mean the options themselves. `X-Rondo-Quorum` is thus strict or sloppy, whereas
+        // a plain `Quorum` is taken for a consistency level below.
+        if let Some(option) = after_prefix
+            && matches!(bare, "r" | "w" | "quorum")
+        {
+            return Some(Self::Prefixed(option));
+        }
+
+        let level_option = if method.is_safe() { "r" } else { "w" };
+        if let Some(meaning) = Self::of_quorum_name(bare, level_option) {
+            return Some(meaning);
+        }
+        if let Some(option) = after_prefix {
+            return Some(Self::Prefixed(option));
+        }
+
         match bare {
-            "r" | "w" | "quorum" if prefixed.is_some() => prefixed.map(Self::Prefixed),
+            // Without `x-`, this is the standard header itself.
+            "if-match" | "if-none-match" | "idempotency-key" => name.strip_prefix("x-").map(Self::Standard),
+            // Web applications send `Expires: 0` to get past caches.
+            "expires" if name == "expires" => None,
+            _ => resembled_option(bare, level_option).map(Self::Similar),
+        }
+    }
+
+    /// Recognises common names for R and W. `level_option` is the one of the two that applies to the request's method.
+    fn of_quorum_name(name: &str, level_option: &'static str) -> Option<Self> {
+        match name {
             "r" | "read-quorum" | "quorum-r" | "quorum-read" => Some(Self::Quorum("r")),
             "read-consistency" | "read-consistency-level" | "read-concern" => Some(Self::Quorum("r")),
             "w" | "write-quorum" | "quorum-w" | "quorum-write" => Some(Self::Quorum("w")),
             "write-consistency" | "write-consistency-level" | "write-concern" => Some(Self::Quorum("w")),
-            "consistency" | "consistency-level" | "quorum" => Some(Self::Level(level)),
-            "if-match" | "if-none-match" | "idempotency-key" if prefixed.is_none() => {
-                name.strip_prefix("x-").map(Self::Standard)
-            }
-            _ if prefixed.is_some() => prefixed.map(Self::Prefixed),
-            // Web applications send `Expires: 0` to get past caches.
-            "expires" if name == "expires" => None,
-            _ => resembled(bare, level).map(Self::Similar),
+            "consistency" | "consistency-level" | "quorum" => Some(Self::Level(level_option)),
+            _ => None,
         }
     }
 
@@ -72,7 +101,7 @@ impl<'a> Meaning<'a> {
 }
 
 /// The option that a name without its `x-` resembles.
-fn resembled(name: &str, level: &'static str) -> Option<&'static str> {
+fn resembled_option(name: &str, level_option: &'static str) -> Option<&'static str> {
     match name.trim_start_matches("riak-").trim_start_matches("rondo-") {
         "time-to-live" | "max-age" | "delete-after" | "delete-at" => Some("ttl"),
         expiry if expiry.starts_with("expir") => Some("ttl"),
@@ -82,7 +111,7 @@ fn resembled(name: &str, level: &'static str) -> Option<&'static str> {
         other => other.split('-').find_map(|word| match word {
             "ttl" => Some("ttl"),
             "vclock" => Some("context"),
-            "quorum" | "consistency" => Some(level),
+            "quorum" | "consistency" => Some(level_option),
             _ => None,
         }),
     }
