@@ -1,27 +1,44 @@
-//! Wire format of a batch and its answer.
+//! The wire format of a batch of replica operations, and of the response to it.
 //!
-//! An operation is encoded when it is queued, directly into the buffer that will be sent. A value is copied once, the
-//! batch is one contiguous write, and each operation allocates only its reply.
+//! The sender builds a [`Batch`], *seals* it just before it is sent, and reads the response with [`decode_replies`].
+//! The receiver uses [`decode_request`] and [`encode_replies`]. `wire` is always the format version that the
+//! connection's handshake agreed on. Numbers are little-endian, and sizes are in bytes:
+//!
+//! ```text
+//! batch      version (1), epoch (8), disk report, idle time in µs (4), count (4), a frame for each operation
+//! frame      time left in ms (4), length (4), planned epoch (8), optional trace, operation
+//! response   version (1), disk report, count (4), a result for each operation
+//! result     status (1), length (4), reply
+//! ```
+//!
+//! An operation is encoded when it is queued, directly into the buffer that will be sent. So a value is copied once,
+//! the batch is one contiguous write, and each operation allocates only its reply callback. Sealing fills in the fields
+//! that depend on the time of sending.
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use rondo_coordinator::message::Refusal;
 use rondo_coordinator::{ReplicaError, ReplicaReply, ReplicaRequest, Trace};
 use rondo_ring::{ClusterVersion, Epoch};
 use rondo_storage::store::DiskReport;
-use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::Instant;
 
 use super::options::BATCH_OPS_MAX;
 use super::reply::Reply;
 
-/// Version, epoch, `DiskReport`, time since the last answer, count.
+/// The header of a batch: version, epoch, `DiskReport`, time since the last response, count.
 const HEAD_BYTES: usize = 1 + 8 + DiskReport::BYTES + 4 + 4;
-/// Remaining time, length, epoch.
+/// The header of a frame: time left, length, planned epoch.
 const FRAME_HEAD_BYTES: usize = 4 + 4 + 8;
+/// Where the length begins in a frame.
+const FRAME_LENGTH_AT: usize = 4;
+/// Where the planned epoch begins in a frame.
+const FRAME_EPOCH_AT: usize = 8;
 /// Flag in a frame's length field: a trace precedes the operation. An operation is far shorter than this value.
 const TRACED: u32 = 1 << 31;
-/// Flag in the count of a batch or an answer: see [`DiskState::is_stuck`].
+/// Flag in the count of a batch or a response: see [`DiskState::is_stuck`].
 const STUCK: u32 = 1 << 31;
 
 /// An operation that is queued or in flight.
@@ -29,7 +46,7 @@ pub(super) struct Op {
     /// Offset of its frame in the batch.
     at: usize,
     pub(super) deadline: Instant,
-    /// `None` once the operation was answered.
+    /// The callback for the result. `None` once the operation has its result.
     pub(super) reply: Option<Reply>,
 }
 
@@ -41,15 +58,16 @@ pub(super) struct SenderState {
     pub(super) disk: DiskState,
 }
 
-/// What every batch and every answer says of its sender's disk.
+/// What every batch and every response says about its sender's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct DiskState {
     pub(super) report: DiskReport,
-    /// Whether the sender has found that it gets no write done in time.
+    /// Whether the sender has found that its disk completes no write in time.
     pub(super) is_stuck: bool,
 }
 
 impl DiskState {
+    /// The count field of a header, with the `STUCK` flag if the receiver understands it.
     fn count_with_flag(&self, wire: u8, count: usize) -> u32 {
         let has_flag = self.is_stuck && wire >= ClusterVersion::STUCK_DISKS.0;
         if has_flag { count as u32 | STUCK } else { count as u32 }
@@ -60,11 +78,13 @@ impl DiskState {
 pub(super) struct Batch {
     /// When its first operation was queued.
     since: Instant,
+    /// Room for the header, followed by the frames.
     bytes: Vec<u8>,
     pub(super) ops: Vec<Op>,
 }
 
 impl Batch {
+    /// An empty batch with room for `capacity` bytes of frames.
     pub(super) fn new(capacity: usize) -> Self {
         let mut bytes = Vec::with_capacity(HEAD_BYTES + capacity);
         bytes.resize(HEAD_BYTES, 0);
@@ -82,17 +102,26 @@ impl Batch {
     ) -> usize {
         let at = self.bytes.len();
         self.bytes.resize(at + FRAME_HEAD_BYTES, 0);
-        // Not the epoch at the time of sending: the operation may wait while the topology changes.
-        self.bytes[at + 8..at + 16].copy_from_slice(&planned.0.to_le_bytes());
-        trace.inspect(|trace| trace.encode_into(&mut self.bytes));
+
+        if let Some(trace) = trace {
+            trace.encode_into(&mut self.bytes);
+        }
         request.encode_into(&mut self.bytes);
-        let len = (self.bytes.len() - at - FRAME_HEAD_BYTES) as u32;
+
+        // The time left stays zero until the batch is sealed.
+        let frame = &mut self.bytes[at..];
+        let len = (frame.len() - FRAME_HEAD_BYTES) as u32;
         let traced = if trace.is_some() { TRACED } else { 0 };
-        self.bytes[at + 4..at + 8].copy_from_slice(&(len | traced).to_le_bytes());
+        frame[FRAME_LENGTH_AT..FRAME_EPOCH_AT].copy_from_slice(&(len | traced).to_le_bytes());
+
+        // Each frame has its own epoch, because the topology can change while the operation waits in the queue.
+        frame[FRAME_EPOCH_AT..FRAME_HEAD_BYTES].copy_from_slice(&planned.0.to_le_bytes());
+
         self.ops.push(Op { at, deadline, reply: Some(reply) });
         self.bytes.len() - at
     }
 
+    /// The size of the batch without its header.
     pub(super) fn frames_bytes(&self) -> usize {
         self.bytes.len() - HEAD_BYTES
     }
@@ -112,36 +141,47 @@ impl Batch {
         self.ops.push(Op { at, ..op });
     }
 
-    /// Prepares the batch to be sent at `now`, on a connection with this wire version. `last_answer` is when the last answer on the connection was read.
-    /// Removes operations that were answered or are too late. Returns the replies of those that still need an answer.
+    /// Prepares the batch to be sent at `now`. `last_response_at` is when the last response on the connection was read.
+    /// The receiver uses the idle time since then to work out how long the batch was in transit, without comparing
+    /// clocks.
+    ///
+    /// Removes the operations that have expired or already have a result. Also returns the reply callbacks of the
+    /// expired ones, which the caller must fail.
     pub(super) fn seal(
         mut self,
         wire: u8,
         sender: SenderState,
-        last_answer: Instant,
+        last_response_at: Instant,
         now: Instant,
     ) -> (EncodedBatch, Vec<Reply>) {
         let late = self.drop_late(now);
+
         for op in &self.ops {
             let remaining_ms = u32::try_from((op.deadline - now).as_millis()).unwrap_or(u32::MAX);
-            self.bytes[op.at..op.at + 4].copy_from_slice(&remaining_ms.to_le_bytes());
+            self.bytes[op.at..op.at + FRAME_LENGTH_AT].copy_from_slice(&remaining_ms.to_le_bytes());
         }
-        let idle_us = u32::try_from((now - last_answer).as_micros()).unwrap_or(u32::MAX);
+
+        let idle_us = u32::try_from((now - last_response_at).as_micros()).unwrap_or(u32::MAX);
         let mut head = &mut self.bytes[..HEAD_BYTES];
         head.put_u8(wire);
         head.put_u64_le(sender.epoch.0);
         head.put_slice(&sender.disk.report.encode());
         head.put_u32_le(idle_us);
         head.put_u32_le(sender.disk.count_with_flag(wire, self.ops.len()));
+
         (EncodedBatch { since: self.since, bytes: self.bytes.into(), ops: self.ops }, late)
     }
 
+    /// Rebuilds the batch without the operations that need not be sent. Returns the callbacks that still need a result.
     fn drop_late(&mut self, now: Instant) -> Vec<Reply> {
         if self.ops.iter().all(|op| op.reply.is_some() && op.deadline > now) {
             return Vec::new();
         }
+
         let mut late = Vec::new();
         let mut kept = Self { since: self.since, ..Self::new(self.bytes.len()) };
+
+        // Each frame ends where the next one begins.
         let ends: Vec<usize> = self.ops.iter().skip(1).map(|op| op.at).chain([self.bytes.len()]).collect();
         for (op, end) in std::mem::take(&mut self.ops).into_iter().zip(ends) {
             if op.deadline > now && op.reply.is_some() {
@@ -150,6 +190,7 @@ impl Batch {
                 late.extend(op.reply);
             }
         }
+
         *self = kept;
         late
     }
@@ -174,10 +215,11 @@ impl EncodedBatch {
 #[error("not a valid batch: {0}")]
 pub(super) struct BatchError(&'static str);
 
-const SHORT: BatchError = BatchError("truncated");
+const TRUNCATED: BatchError = BatchError("truncated");
 
 /// A received operation. `request` is `None` if the frame is complete but its content is not understood.
 pub(super) struct Received {
+    /// The time that was left until its deadline when the batch was sent.
     pub(super) remaining: Duration,
     /// The epoch that the operation was planned with.
     pub(super) planned: Epoch,
@@ -188,7 +230,7 @@ pub(super) struct Received {
 /// A received batch.
 pub(super) struct Request {
     pub(super) sender: SenderState,
-    /// Time between the sender's reading of the last answer on the connection and its sending of this batch.
+    /// How long after reading the last response on the connection the sender sent this batch.
     pub(super) idle: Duration,
     pub(super) ops: Vec<Received>,
 }
@@ -196,69 +238,94 @@ pub(super) struct Request {
 /// Decodes a whole request, before any of its operations is begun.
 pub(super) fn decode_request(wire: u8, mut input: Bytes) -> Result<Request, BatchError> {
     check_version(wire, &mut input)?;
-    let epoch = Epoch(input.try_get_u64_le().map_err(|_| SHORT)?);
+    let epoch = Epoch(input.try_get_u64_le().map_err(|_| TRUNCATED)?);
     let report = take_report(&mut input)?;
-    let idle = Duration::from_micros(input.try_get_u32_le().map_err(|_| SHORT)?.into());
+    let idle = Duration::from_micros(input.try_get_u32_le().map_err(|_| TRUNCATED)?.into());
     let (count, is_stuck) = take_count_and_flag(wire, &mut input)?;
     let sender = SenderState { epoch, disk: DiskState { report, is_stuck } };
 
     let mut ops = Vec::with_capacity(count);
     for _ in 0..count {
-        let remaining = Duration::from_millis(input.try_get_u32_le().map_err(|_| SHORT)?.into());
-        let len = input.try_get_u32_le().map_err(|_| SHORT)?;
-        let planned = Epoch(input.try_get_u64_le().map_err(|_| SHORT)?);
-        let frame = take_frame(&mut input, len & !TRACED)?;
-        let (trace, request) = understood(frame, len & TRACED != 0).unzip();
-        ops.push(Received { remaining, planned, trace: trace.flatten(), request });
+        ops.push(take_operation(&mut input)?);
     }
-    end(&input)?;
+
+    check_end(&input)?;
     Ok(Request { sender, idle, ops })
 }
 
-fn understood(mut frame: Bytes, traced: bool) -> Option<(Option<Arc<Trace>>, ReplicaRequest)> {
-    let trace = if traced { Some(Arc::new(Trace::decode(&mut frame).ok()?)) } else { None };
-    let request = ReplicaRequest::decode(&mut frame).ok()?;
-    frame.is_empty().then_some((trace, request))
+/// Reads one frame. Content that is not understood is no error, so that the other operations can still be served.
+#[inline]
+fn take_operation(input: &mut Bytes) -> Result<Received, BatchError> {
+    let remaining_ms = input.try_get_u32_le().map_err(|_| TRUNCATED)?;
+    let len_and_flag = input.try_get_u32_le().map_err(|_| TRUNCATED)?;
+    let planned = Epoch(input.try_get_u64_le().map_err(|_| TRUNCATED)?);
+    let frame = take_frame(input, len_and_flag & !TRACED)?;
+
+    let remaining = Duration::from_millis(remaining_ms.into());
+    let has_trace = len_and_flag & TRACED != 0;
+    Ok(match decode_content(frame, has_trace) {
+        Some((trace, request)) => Received { remaining, planned, trace, request: Some(request) },
+        None => Received { remaining, planned, trace: None, request: None },
+    })
 }
 
-/// Status codes of the results in an answer.
+/// Decodes the trace and the operation in a frame. `None` if either is invalid, or if bytes are left over.
+fn decode_content(mut frame: Bytes, has_trace: bool) -> Option<(Option<Arc<Trace>>, ReplicaRequest)> {
+    let trace = if has_trace { Some(Arc::new(Trace::decode(&mut frame).ok()?)) } else { None };
+    let request = ReplicaRequest::decode(&mut frame).ok()?;
+
+    if !frame.is_empty() {
+        return None;
+    }
+    Some((trace, request))
+}
+
+// The status codes of the results in a response.
 const STATUS_REPLY: u8 = 0;
 const STATUS_NOT_BEGUN: u8 = 1;
 const STATUS_LOST: u8 = 2;
 const STATUS_TIMED_OUT: u8 = 3;
-/// The operation still runs. Its result is in a later answer (P10).
+/// The operation is still running. Its result follows in a later response (P10).
 const STATUS_RUNNING: u8 = 4;
 
 pub(super) type OpResult = Result<ReplicaReply, ReplicaError>;
 
-/// Version, `DiskReport`, count.
-const ANSWER_HEAD_BYTES: usize = 1 + DiskReport::BYTES + 4;
+/// The header of a response: version, `DiskReport`, count.
+const RESPONSE_HEAD_BYTES: usize = 1 + DiskReport::BYTES + 4;
+/// The header of a result: status, length.
+const RESULT_HEAD_BYTES: usize = 1 + 4;
+/// The room that is reserved for each result at first.
+const RESULT_BYTES_ESTIMATE: usize = 16;
 
-/// Encodes the answer to a batch: one result per operation, in its order, and `None` for one that still runs. A value that makes the
-/// answer longer than `values_bytes_max` is replaced by a `Busy` refusal, except in the first result.
+/// Encodes the response to a batch. `results` has one entry for each operation, in order, with `None` for an operation
+/// that is still running.
+///
+/// A value that would make the response longer than `values_bytes_max` is replaced by a `Busy` refusal, except in the
+/// first result.
 pub(super) fn encode_replies(
     wire: u8,
     disk: &DiskState,
     results: Vec<Option<OpResult>>,
     values_bytes_max: usize,
 ) -> Bytes {
-    let mut out = Vec::with_capacity(ANSWER_HEAD_BYTES + results.len() * 16);
+    let mut out = Vec::with_capacity(RESPONSE_HEAD_BYTES + results.len() * RESULT_BYTES_ESTIMATE);
     out.push(wire);
     out.extend_from_slice(&disk.report.encode());
     out.put_u32_le(disk.count_with_flag(wire, results.len()));
+
     for result in results {
+        // The header is filled in below. A status of zero is `STATUS_REPLY`.
         let at = out.len();
-        out.extend_from_slice(&[0; 5]);
+        let reply_at = at + RESULT_HEAD_BYTES;
+        out.extend_from_slice(&[0; RESULT_HEAD_BYTES]);
+
         match result {
             Some(Ok(reply)) => {
                 reply.encode_into(&mut out);
-                if matches!(
-                    reply,
-                    ReplicaReply::Value(_) | ReplicaReply::ValueAndEvaluators { .. } | ReplicaReply::Listed(_)
-                ) && at > ANSWER_HEAD_BYTES
-                    && out.len() > values_bytes_max
-                {
-                    out.truncate(at + 5);
+
+                let is_first = at == RESPONSE_HEAD_BYTES;
+                if carries_values(&reply) && !is_first && out.len() > values_bytes_max {
+                    out.truncate(reply_at);
                     ReplicaReply::Refused(Refusal::Busy).encode_into(&mut out);
                 }
             }
@@ -267,13 +334,20 @@ pub(super) fn encode_replies(
             Some(Err(ReplicaError::TimedOut)) => out[at] = STATUS_TIMED_OUT,
             None => out[at] = STATUS_RUNNING,
         }
-        let len = (out.len() - at - 5) as u32;
-        out[at + 1..at + 5].copy_from_slice(&len.to_le_bytes());
+
+        let len = (out.len() - reply_at) as u32;
+        out[at + 1..reply_at].copy_from_slice(&len.to_le_bytes());
     }
     out.into()
 }
 
-/// Decodes the answer to a batch of `ops` operations. A reply that is not understood becomes `Lost`.
+/// Whether this is the reply to a read or a listing. The reply to a write is never replaced by a refusal.
+fn carries_values(reply: &ReplicaReply) -> bool {
+    matches!(reply, ReplicaReply::Value(_) | ReplicaReply::ValueAndEvaluators { .. } | ReplicaReply::Listed(_))
+}
+
+/// Decodes the response to a batch of `ops` operations. A result is `None` if the operation is still running. A reply
+/// that is not understood becomes `Lost`.
 pub(super) fn decode_replies(
     wire: u8,
     mut input: Bytes,
@@ -285,11 +359,13 @@ pub(super) fn decode_replies(
     if count != ops {
         return Err(BatchError("the numbers of replies and operations differ"));
     }
+
     let mut results = Vec::with_capacity(ops);
     for _ in 0..ops {
-        let status = input.try_get_u8().map_err(|_| SHORT)?;
-        let len = input.try_get_u32_le().map_err(|_| SHORT)?;
+        let status = input.try_get_u8().map_err(|_| TRUNCATED)?;
+        let len = input.try_get_u32_le().map_err(|_| TRUNCATED)?;
         let mut frame = take_frame(&mut input, len)?;
+
         results.push(match status {
             STATUS_REPLY => Some(ReplicaReply::decode(&mut frame).map_err(|_| ReplicaError::Lost)),
             STATUS_NOT_BEGUN => Some(Err(ReplicaError::NotSent)),
@@ -298,7 +374,8 @@ pub(super) fn decode_replies(
             _ => Some(Err(ReplicaError::Lost)),
         });
     }
-    end(&input)?;
+
+    check_end(&input)?;
     Ok((DiskState { report, is_stuck }, results))
 }
 
@@ -306,18 +383,19 @@ fn check_version(wire: u8, input: &mut Bytes) -> Result<(), BatchError> {
     match input.try_get_u8() {
         Ok(version) if version == wire => Ok(()),
         Ok(_) => Err(BatchError("not the version of the handshake")),
-        Err(_) => Err(SHORT),
+        Err(_) => Err(TRUNCATED),
     }
 }
 
 fn take_report(input: &mut Bytes) -> Result<DiskReport, BatchError> {
-    let report = input.first_chunk().map(DiskReport::decode).ok_or(SHORT)?;
+    let report = input.first_chunk().map(DiskReport::decode).ok_or(TRUNCATED)?;
     input.advance(DiskReport::BYTES);
     Ok(report)
 }
 
+/// Reads the count field of a header. Returns the count, and whether the sender's disk is stuck.
 fn take_count_and_flag(wire: u8, input: &mut Bytes) -> Result<(usize, bool), BatchError> {
-    let field = input.try_get_u32_le().map_err(|_| SHORT)?;
+    let field = input.try_get_u32_le().map_err(|_| TRUNCATED)?;
     let is_stuck = field & STUCK != 0 && wire >= ClusterVersion::STUCK_DISKS.0;
     let count = if is_stuck { field & !STUCK } else { field } as usize;
 
@@ -329,10 +407,10 @@ fn take_count_and_flag(wire: u8, input: &mut Bytes) -> Result<(usize, bool), Bat
 
 fn take_frame(input: &mut Bytes, len: u32) -> Result<Bytes, BatchError> {
     let len = len as usize;
-    if len > input.len() { Err(SHORT) } else { Ok(input.split_to(len)) }
+    if len > input.len() { Err(TRUNCATED) } else { Ok(input.split_to(len)) }
 }
 
-fn end(input: &Bytes) -> Result<(), BatchError> {
+fn check_end(input: &Bytes) -> Result<(), BatchError> {
     if input.is_empty() { Ok(()) } else { Err(BatchError("trailing bytes")) }
 }
 

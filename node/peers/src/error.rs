@@ -1,4 +1,4 @@
-//! Errors of connections and messages to a peer.
+//! Errors of connections and messages to a peer. Each variant says whether the peer may have acted on the message.
 
 use std::io;
 use std::sync::Arc;
@@ -36,13 +36,13 @@ pub enum PeerError {
     /// One of the two sides refused the handshake. Nothing was sent.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// TLS did not begin. Nothing was sent.
+    /// The TLS handshake failed. Nothing was sent.
     #[error(transparent)]
     Tls(#[from] TlsFailure),
     /// The handshake was not completed in time. Nothing was sent.
     #[error("the handshake timed out")]
     HandshakeTimedOut,
-    /// The message was sent, and no answer came in time. The peer may have acted on it.
+    /// The message was sent, and no response came in time. The peer may have acted on it.
     #[error("no response in time")]
     TimedOut,
     /// The connection was closed before the request was sent. Nothing was sent.
@@ -51,10 +51,10 @@ pub enum PeerError {
     /// The connection broke after the message was sent. The peer may have acted on it.
     #[error("the connection broke: {0}")]
     Lost(#[from] hyper::Error),
-    /// The message or its answer is longer than allowed.
+    /// The message or its response is longer than allowed.
     #[error("a peer message is longer than {0} bytes")]
     TooLarge(usize),
-    /// The peer answered with this HTTP status. It did not act on the message.
+    /// The peer responded with this HTTP status. It did not act on the message.
     #[error("the peer responded with status {0}")]
     Status(u16),
 }

@@ -1,4 +1,8 @@
-//! The batches of one queue that are in flight, in the order in which they were sent.
+//! Tracks the batches of one queue that are in flight, in the order in which they were sent.
+//!
+//! A queue with several connections can receive responses out of order. The task that sends a batch holds a [`Flight`]
+//! for it, and can use that to deliver its replies only after those of all earlier batches (P7). The number, size and
+//! age of the batches also decide when a further connection is opened, and when the next batch may leave.
 
 use std::collections::VecDeque;
 
@@ -9,16 +13,20 @@ use tokio::time::Instant;
 /// The batches whose replies are not delivered yet.
 #[derive(Default)]
 pub(super) struct Flights {
-    state: Mutex<State>,
-    landed: Notify,
+    state: Mutex<FlightList>,
+    /// Notified when a batch ends while others are still in flight.
+    ended: Notify,
 }
 
 #[derive(Default)]
-struct State {
-    begun: u64,
-    open: VecDeque<Departure>,
+struct FlightList {
+    /// The number of the batch that was sent last. Batches are numbered from 1.
+    last_number: u64,
+    /// Oldest first.
+    in_flight: VecDeque<Departure>,
 }
 
+/// One batch in flight.
 struct Departure {
     number: u64,
     bytes: usize,
@@ -32,47 +40,52 @@ pub(super) struct Flight<'a> {
 }
 
 impl Flights {
+    /// Records that a batch of this size leaves at this time.
     pub(super) fn begin(&self, bytes: usize, at: Instant) -> Flight<'_> {
         let mut state = self.state.lock();
-        state.begun += 1;
-        let number = state.begun;
-        state.open.push_back(Departure { number, bytes, at });
+        state.last_number += 1;
+        let number = state.last_number;
+
+        state.in_flight.push_back(Departure { number, bytes, at });
         Flight { flights: self, number }
     }
 
     pub(super) fn count(&self) -> usize {
-        self.state.lock().open.len()
+        self.state.lock().in_flight.len()
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.state.lock().open.iter().map(|departure| departure.bytes).sum()
+        self.state.lock().in_flight.iter().map(|departure| departure.bytes).sum()
     }
 
     /// When the oldest batch in flight was sent.
     pub(super) fn oldest(&self) -> Option<Instant> {
-        self.state.lock().open.front().map(|departure| departure.at)
+        self.state.lock().in_flight.front().map(|departure| departure.at)
     }
 
     /// When the newest batch in flight was sent.
     pub(super) fn newest(&self) -> Option<Instant> {
-        self.state.lock().open.back().map(|departure| departure.at)
+        self.state.lock().in_flight.back().map(|departure| departure.at)
     }
 }
 
 impl Flight<'_> {
     /// Whether no batch was sent after this one.
     pub(super) fn is_last(&self) -> bool {
-        self.flights.state.lock().begun == self.number
+        self.flights.state.lock().last_number == self.number
     }
 
     /// Returns once all earlier batches have ended.
-    pub(super) async fn turn(&self) {
+    pub(super) async fn wait_for_earlier(&self) {
         loop {
-            let landed = self.flights.landed.notified();
-            if self.flights.state.lock().open.front().is_some_and(|first| first.number == self.number) {
+            // Created before the check, so that a batch which ends in between is not missed.
+            let ended = self.flights.ended.notified();
+
+            let oldest = self.flights.state.lock().in_flight.front().map(|departure| departure.number);
+            if oldest == Some(self.number) {
                 return;
             }
-            landed.await;
+            ended.await;
         }
     }
 }
@@ -80,9 +93,10 @@ impl Flight<'_> {
 impl Drop for Flight<'_> {
     fn drop(&mut self) {
         let mut state = self.flights.state.lock();
-        state.open.retain(|departure| departure.number != self.number);
-        if !state.open.is_empty() {
-            self.flights.landed.notify_waiters();
+        state.in_flight.retain(|departure| departure.number != self.number);
+
+        if !state.in_flight.is_empty() {
+            self.flights.ended.notify_waiters();
         }
     }
 }

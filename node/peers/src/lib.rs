@@ -1,33 +1,41 @@
-//! Node-to-node communication: batches of replica operations and control messages over HTTP/1.1 (`docs/internals/peers.md`).
+//! Communication between nodes: batches of replica operations, and control messages, over HTTP/1.1.
 //!
-//! Each worker thread has its own [`Peers`], with a queue and a few connections for each peer and traffic class
-//! ([`TrafficClass`]). A connection has one request in flight. If it is idle, it sends an operation at once. Operations
-//! that arrive while a request is in flight go together in the next one. Under load, a hundred of them cost one request
-//! (group commit for the network). A peer that is far or has a slow disk gets further connections, so that several requests are in flight.
+//! Start reading at `src/client.rs`, which sends operations, and `src/session.rs`, which receives them.
+//! `docs/internals/peers.md` describes the bytes.
 //!
-//! - **P1** Each operation is answered exactly once, by its deadline. A reply is never called from within `send`.
-//! - **P2** `NotSent` is returned only if the peer cannot have begun the operation.
-//! - **P3** Before it proves the secret, a connection can only send a handshake, limited in bytes and time. The secret
-//!   itself is never sent.
-//! - **P4** A connection leads to one node of one cluster. Any other node or cluster at the address is refused.
-//! - **P5** Every queue is bounded. Operations to a peer that is known not to answer fail without waiting.
-//! - **P6** A node that has an authority speaks TLS, and only with nodes whose certificate the authority has signed. The
-//!   proofs of the secret are bound to the TLS connection.
-//! - **P7** In a class with one connection, replies come in the order in which one worker has sent their operations, also if a
-//!   peer has further connections. Only errors can come earlier.
-//! - **P8** A slow link ends no connection. Time limits count from the last bytes that have moved, and grow with the delay of gossip.
-//!   The receiver of a large request reports that its bytes arrive.
-//! - **P9** Overload does not feed itself. A handshake or a control message that is late keeps its connection. A slow peer gets new
-//!   handshakes no faster than it completes them, and a node does not begin TLS on a connection that its peer has closed.
-//! - **P10** A forwarded write does not wait for the others in its batch, which may lack a quorum. A late batch is answered in parts.
+//! Each worker thread has its own [`Peers`], with a queue and a few connections for each peer and each kind of
+//! operation ([`TrafficClass`]). A connection has one request in flight. An idle connection sends an operation at once,
+//! and operations that arrive while it is busy go together in the next request. Under load, a hundred operations cost
+//! one request, much as group commit shares one sync. A peer that is far away or has a slow disk gets further
+//! connections, so that several requests are in flight. All other messages, such as gossip, go through [`Control`].
 //!
 //! # Code map
-//! - `src/client.rs` sends batches, and `src/session.rs` receives them.
+//! - Sending: `src/traffic_class.rs` queues operations, `src/batch.rs` encodes them, and `src/connection_worker.rs`
+//!   sends each batch over a connection (`src/connection.rs`).
 //! - Distant peers: `src/times/round_trips.rs` measures the distance, `src/further_connections.rs` keeps several
-//!   batches in flight, and `src/window.rs` shrinks them while the link is congested.
+//!   batches in flight, and `src/window.rs` shrinks the batches while the link is congested.
 //! - Slow links: `src/progress.rs` notes when bytes move, and `src/session/interim.rs` tells the sender.
-//! - Slow peers: `src/times/pace.rs` records how long each node takes, and `src/sampler.rs` hands all measurements to the
-//!   monitor (`gossip/src/health.rs`), which judges them.
+//! - Slow peers: `src/times/pace.rs` records how long each node takes, and `src/sampler.rs` hands all measurements to
+//!   the health monitor (`gossip/src/health.rs`), which evaluates them.
+//!
+//! # Invariants
+//! - **P1** Each operation gets exactly one result, by its deadline. Its reply callback never runs inside `send`.
+//! - **P2** `NotSent` is returned only if the peer cannot have begun the operation.
+//! - **P3** Until a connection has proved that it knows the cluster's secret, it can only send a handshake, which is
+//!   limited in bytes and time. The secret itself is never sent.
+//! - **P4** A connection leads to one node of one cluster. Any other node or cluster at the address is refused.
+//! - **P5** Every queue is bounded. Operations to a peer that is known not to respond fail without waiting.
+//! - **P6** A node that has a CA uses TLS, and only with nodes whose certificate that CA has signed. The proofs of the
+//!   secret are bound to the TLS connection.
+//! - **P7** In a class that is configured with one connection, replies arrive in the order in which one worker sent the
+//!   operations, even if the peer has further connections. Only errors can arrive earlier.
+//! - **P8** A slow link does not end a connection. Time limits count from when bytes last moved, and grow with the
+//!   delay of gossip. The receiver of a large request reports that its bytes are arriving.
+//! - **P9** Overload does not cause more load. A handshake or a control message that is late keeps its connection. A
+//!   slow peer gets new handshakes no faster than it completes them, and a node does not begin TLS on a connection that
+//!   its peer has closed.
+//! - **P10** A forwarded write does not wait for the others in its batch, which may lack a quorum. The results of a
+//!   late batch are returned in parts.
 
 mod address;
 mod backoff;
@@ -85,7 +93,7 @@ const ROUTE_HELLO: &str = "/peer/v1/hello";
 const ROUTE_PROOF: &str = "/peer/v1/proof";
 /// A batch of replica operations.
 const ROUTE_OPS: &str = "/peer/v1/ops";
-/// Asks for the results that the last answer on this connection has left open (P10).
+/// Asks for the results that the last response on this connection has left open (P10).
 const ROUTE_REST: &str = "/peer/v1/rest";
 /// One control message.
 const ROUTE_CONTROL: &str = "/peer/v1/control";

@@ -1,4 +1,7 @@
-//! Limits and timeouts of the peer transport.
+//! Limits and timeouts of the communication between nodes, with their defaults.
+//!
+//! [`PeerOptions`] is fixed when the node's `Network` is created. It has one [`ClassOptions`] for each kind of replica
+//! operation (a traffic class), the timeouts for connecting, and the [`ServerOptions`] of the accepting side.
 
 use std::time::Duration;
 
@@ -8,17 +11,21 @@ use super::TrafficClass;
 
 /// Maximum size of one operation: an object with its key and frame.
 pub(super) const OP_BYTES_MAX: usize = OBJECT_BYTES_MAX + (256 << 10);
-/// Maximum size of one control message. The largest ones, of anti-entropy, have two mebibytes and one object.
+/// Maximum size of one control message. The largest messages are those of anti-entropy, with 2 MiB plus one object.
 pub(super) const CONTROL_BYTES_MAX: usize = OP_BYTES_MAX + (3 << 20);
 /// Maximum number of operations in a batch that a server accepts.
 pub(super) const BATCH_OPS_MAX: usize = 4_096;
-/// A late handshake or control message keeps its connection until the peer has been silent for this long (P9).
+/// A handshake or control message that has missed its time limit keeps its connection until the peer has been silent
+/// for this long, so that retries do not add handshakes to the load of a slow peer (P9).
 pub(super) const LATE_MAX: Duration = Duration::from_secs(10);
+/// A queue with a lowered limit still has room for this many full batches.
+const BATCHES_PER_QUEUE: usize = 16;
 
 /// Options of one traffic class, from one worker to one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClassOptions {
-    /// Connections, at least 1. Each has one batch in flight. A far or slow peer gets further ones.
+    /// The number of regular connections, at least 1. Each has one batch in flight. A far or slow peer gets further
+    /// ones.
     pub connections: usize,
     /// Maximum number of operations in a batch: 1 to 4,096.
     pub batch_ops_max: usize,
@@ -26,15 +33,16 @@ pub struct ClassOptions {
     pub batch_bytes_max: usize,
     /// Maximum number of queued operations. Further ones fail with `NotSent` at once.
     pub queue_ops_max: usize,
-    /// Number of bytes in the queues of all workers from which on further operations fail with `NotSent` at once.
+    /// Once the queues of all workers together hold this many bytes, further operations fail with `NotSent` at once.
     pub queue_bytes_max: usize,
     /// An unanswered batch ends its connection if no bytes have moved for this long.
     pub batch_timeout: Duration,
-    /// A batch that is unanswered for this long makes the peer suspect.
+    /// A batch without a response for this long makes the peer suspect, so that requests prefer other replicas.
     pub suspect_after: Duration,
 }
 
 impl ClassOptions {
+    /// The options for operations that a client waits for. The other defaults are derived from them.
     const FOREGROUND: Self = Self {
         connections: 1,
         batch_ops_max: 256,
@@ -59,19 +67,20 @@ pub struct PeerOptions {
     pub background: ClassOptions,
     /// Pages of listings. A batch has few of them, because they are large and a batch is answered as a whole.
     pub list: ClassOptions,
-    /// Delivery of hints. Batches are small, so that a busy peer's answer comes soon.
+    /// Delivery of hints. Batches are small, so that a busy peer's response comes soon.
     pub hint: ClassOptions,
     /// How long a sender waits for each step of a new connection: name lookup with TCP, TLS, hello and proof.
     pub connect_timeout: Duration,
-    /// A control message may take this long, even if its sender names a shorter limit.
+    /// The shortest time limit of a control message. A caller that names a shorter limit gets this one.
     pub control_timeout_min: Duration,
-    /// The shortest failover delay. A healthy process on a busy machine can be silent for nearly this long.
+    /// The shortest time that a request waits for a silent peer before it turns to another. A healthy process on a busy
+    /// machine can be silent for nearly this long.
     pub failover_delay_min: Duration,
     /// How long operations wait for a connection after a failed attempt. Then they fail with `NotSent`.
     pub reconnect_patience: Duration,
     /// Shortest pause after a failed connection attempt. Each further failure doubles it, with jitter.
     pub backoff_min: Duration,
-    /// Longest such pause.
+    /// Longest pause after a failed connection attempt.
     pub backoff_max: Duration,
     /// Options of the accepting side.
     pub server: ServerOptions,
@@ -83,19 +92,21 @@ impl PeerOptions {
     pub fn with_queues_of(mut self, bytes: usize) -> Self {
         for class in self.classes_mut() {
             class.queue_bytes_max = class.queue_bytes_max.min(bytes);
-            class.batch_bytes_max = class.batch_bytes_max.min(bytes / 16);
+            class.batch_bytes_max = class.batch_bytes_max.min(bytes / BATCHES_PER_QUEUE);
         }
         self
     }
 
-    /// Raises each timeout that is shorter than `least`. A slow peer becomes suspect as early as before, so that requests
-    /// still prefer other replicas.
+    /// Raises each timeout that is shorter than `least`. `suspect_after` stays, so that requests still turn from a slow
+    /// peer to other replicas just as early.
     #[must_use]
     pub fn with_timeouts_of_at_least(mut self, least: Duration) -> Self {
         let raise = |timeout: &mut Duration| *timeout = least.max(*timeout);
+
         for class in self.classes_mut() {
             raise(&mut class.batch_timeout);
         }
+
         raise(&mut self.connect_timeout);
         raise(&mut self.control_timeout_min);
         raise(&mut self.server.handshake_timeout);
@@ -128,12 +139,14 @@ impl Default for PeerOptions {
             suspect_after: Duration::from_secs(1),
             ..ClassOptions::FOREGROUND
         };
+
         let background = ClassOptions {
             queue_ops_max: 1_024,
             batch_timeout: Duration::from_secs(10),
             suspect_after: Duration::from_secs(5),
             ..ClassOptions::FOREGROUND
         };
+
         let list = ClassOptions {
             connections: 2,
             batch_ops_max: 4,
@@ -142,6 +155,7 @@ impl Default for PeerOptions {
             suspect_after: Duration::from_secs(2),
             ..ClassOptions::FOREGROUND
         };
+
         let hint = ClassOptions {
             batch_ops_max: 64,
             batch_bytes_max: 1 << 20,
@@ -150,9 +164,11 @@ impl Default for PeerOptions {
             suspect_after: Duration::from_secs(5),
             ..ClassOptions::FOREGROUND
         };
+
         Self {
             read: ClassOptions::FOREGROUND,
-            // Each batch waits for syncs, so one takes all writes that a client's batch has in progress.
+            // Each batch waits for syncs, so one batch has room for all the writes that a client's batch request has in
+            // progress.
             write: ClassOptions { batch_ops_max: 512, ..ClassOptions::FOREGROUND },
             forward,
             background,

@@ -1,4 +1,11 @@
-//! The queue of one traffic class to one peer. It does no I/O: the workers (`connection_worker.rs`) send its batches.
+//! The traffic classes, and the queue of one class from one worker thread to one peer.
+//!
+//! An operation waits for the others in its batch. So operations that wait for different things, such as reads and
+//! synced writes, belong to different classes ([`TrafficClass`]), each with its own queue and connections.
+//!
+//! [`ClassQueue`] does no I/O. `client.rs` pushes operations, which are encoded into batches as they arrive. The task
+//! of each connection (`connection_worker.rs`) takes whole batches and sends them. The queue refuses operations at once
+//! while it is full, or while the peer is known to be unreachable (P5).
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -19,7 +26,7 @@ use super::reply::Reply;
 use super::stats::PeerStats;
 use super::window::Window;
 
-/// A traffic class of replica operations. Classes do not share batches, because an operation waits for the others in its batch.
+/// A kind of replica operation. Operations of different classes never share a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TrafficClass {
     /// Reads, answered at once from memory or disk.
@@ -32,9 +39,10 @@ pub enum TrafficClass {
     Background = 3,
     /// Pages of listings, answered after hundreds of rows have been read.
     List = 4,
-    /// Hints for a peer that is back after an absence. Separate for the same reason as repair.
+    /// Hints for a peer that is back after an absence. They have their own queue for the same reason as repair.
     Hint = 5,
-    /// Forwarded writes that wait for no other site. The others can take a long round trip, or their whole time in a cut.
+    /// Forwarded writes that wait for no other site. They are kept apart from the other forwarded writes, which can
+    /// take a long round trip, or their whole timeout during a network partition.
     LocalForward = 6,
 }
 
@@ -101,14 +109,14 @@ impl fmt::Display for TrafficClass {
 enum QueueGate {
     /// The last attempt to connect succeeded, or there was none.
     Open,
-    /// The last attempt to connect failed. Operations are refused until `retry_at`, or until the peer has answered or
-    /// connected after `since`. The next operation then starts another attempt.
+    /// The last attempt to connect failed at `since`. Operations are refused until `retry_at`, or until the peer
+    /// responds or connects. The next operation then starts another attempt.
     Broken { since: Now, retry_at: Instant },
 }
 
 impl QueueGate {
-    /// A peer that came back is tried at once. If it were left out until `retry_at` and another node failed, two nodes
-    /// would be missing.
+    /// Whether new operations are refused. A peer that has come back is tried at once: if it were left out until
+    /// `retry_at` and another node failed, two nodes would be missing.
     fn refuses(self, peer: &PeerStats) -> bool {
         match self {
             Self::Open => false,
@@ -117,19 +125,22 @@ impl QueueGate {
     }
 }
 
-struct State {
+struct QueueState {
+    /// Oldest first. New operations go into the last batch.
     batches: VecDeque<Batch>,
+    /// The number of operations in `batches`.
     ops: usize,
+    /// The size of their frames.
     bytes: usize,
-    /// The part of `bytes` that the other workers know of.
-    shared_bytes: usize,
+    /// The part of `bytes` that is counted in the peer's statistics, where other worker threads see it.
+    published_bytes: usize,
     gate: QueueGate,
-    /// Slots with a connection.
+    /// The number of open connections.
     connections: usize,
     /// Consecutive failed connection attempts.
     failures: u32,
-    /// Bytes of the last batch taken, used as the initial capacity of the next buffer.
-    capacity: usize,
+    /// The size of the last batch that was taken. The next buffer starts with this capacity.
+    last_batch_bytes: usize,
     window: Window,
 }
 
@@ -138,21 +149,22 @@ pub(super) struct ClassQueue {
     class: TrafficClass,
     options: ClassOptions,
     stats: Arc<PeerStats>,
-    state: Mutex<State>,
+    state: Mutex<QueueState>,
+    /// Wakes the task of a connection when there is a batch to send.
     arrivals: Notify,
 }
 
 impl ClassQueue {
     pub(super) fn new(class: TrafficClass, options: ClassOptions, stats: Arc<PeerStats>) -> Self {
-        let state = State {
+        let state = QueueState {
             batches: VecDeque::new(),
             ops: 0,
             bytes: 0,
-            shared_bytes: 0,
+            published_bytes: 0,
             gate: QueueGate::Open,
             connections: 0,
             failures: 0,
-            capacity: 0,
+            last_batch_bytes: 0,
             window: Window::new(options.batch_bytes_max),
         };
         Self { class, options, stats, state: Mutex::new(state), arrivals: Notify::new() }
@@ -162,11 +174,12 @@ impl ClassQueue {
         &self.options
     }
 
+    /// Runs `work` on the window, which limits the size of batches, while the queue is locked.
     pub(super) fn with_window<T>(&self, work: impl FnOnce(&mut Window) -> T) -> T {
         work(&mut self.state.lock().window)
     }
 
-    /// Queues an operation. If it is refused, returns its reply.
+    /// Queues an operation. If it is refused, returns its reply callback, which the caller must fail.
     pub(super) fn push(
         &self,
         request: &ReplicaRequest,
@@ -176,26 +189,36 @@ impl ClassQueue {
         reply: Reply,
     ) -> Result<(), Reply> {
         let mut state = self.state.lock();
-        let others = self.stats.queued_bytes[self.class as usize].load(Relaxed) as usize - state.shared_bytes;
-        let full = state.ops >= self.options.queue_ops_max || state.bytes + others >= self.options.queue_bytes_max;
-        if full || state.gate.refuses(&self.stats) {
+
+        // The limit in bytes applies to the queues of all worker threads together.
+        let published_by_all = self.stats.queued_bytes[self.class as usize].load(Relaxed) as usize;
+        let bytes_of_others = published_by_all - state.published_bytes;
+        let is_full =
+            state.ops >= self.options.queue_ops_max || state.bytes + bytes_of_others >= self.options.queue_bytes_max;
+        if is_full || state.gate.refuses(&self.stats) {
             return Err(reply);
         }
+
         state.add(&self.options, request, planned, trace, deadline, reply)?;
-        self.share_bytes(&mut state);
+        self.publish_bytes(&mut state);
         drop(state);
-        // The worker that began to wait last most likely has a connection.
+
+        // The task that began to wait last is the most likely to have a connection.
         self.arrivals.notify_last();
         Ok(())
     }
 
-    /// Tells the other workers what is queued here. It does so in steps, so that short queues write to no shared memory.
-    fn share_bytes(&self, state: &mut State) {
+    /// Tells the other worker threads how many bytes are queued here. The number is rounded down to a step, so that
+    /// short queues never write to shared memory.
+    fn publish_bytes(&self, state: &mut QueueState) {
         const STEP_BYTES: usize = 64 << 10;
-        let bytes = state.bytes - state.bytes % STEP_BYTES;
-        let before = std::mem::replace(&mut state.shared_bytes, bytes);
-        if bytes != before {
-            self.stats.queued_bytes[self.class as usize].fetch_add((bytes as u64).wrapping_sub(before as u64), Relaxed);
+        let rounded = state.bytes - state.bytes % STEP_BYTES;
+        let before = std::mem::replace(&mut state.published_bytes, rounded);
+
+        if rounded != before {
+            // A decrease wraps around, and so does the addition.
+            let change = (rounded as u64).wrapping_sub(before as u64);
+            self.stats.queued_bytes[self.class as usize].fetch_add(change, Relaxed);
         }
     }
 
@@ -206,7 +229,7 @@ impl ClassQueue {
         }
     }
 
-    /// Wakes another worker to send the queued operations, because this one cannot.
+    /// Wakes the task of another connection to send the queued operations, because the caller cannot.
     pub(super) fn wake_another(&self) {
         self.arrivals.notify_one();
     }
@@ -220,13 +243,17 @@ impl ClassQueue {
     pub(super) fn take(&self) -> Option<Batch> {
         let mut state = self.state.lock();
         let batch = state.batches.pop_front()?;
+
         state.ops -= batch.ops.len();
         state.bytes -= batch.frames_bytes();
-        self.share_bytes(&mut state);
-        state.capacity = batch.frames_bytes();
-        // Once batches are full, only the queues of further workers can carry more.
+        self.publish_bytes(&mut state);
+        state.last_batch_bytes = batch.frames_bytes();
+
+        // Once batches are full, only more worker threads, with queues of their own, can carry more. So how full the
+        // batch is counts as strain on this thread.
         workers::note_strain(batch.ops.len() as f64 / self.options.batch_ops_max as f64);
         workers::note_strain(batch.frames_bytes() as f64 / state.window.bytes() as f64);
+
         if !state.batches.is_empty() {
             self.arrivals.notify_one();
         }
@@ -238,13 +265,14 @@ impl ClassQueue {
         let mut state = self.state.lock();
         state.ops += batch.ops.len();
         state.bytes += batch.frames_bytes();
-        self.share_bytes(&mut state);
+        self.publish_bytes(&mut state);
         state.batches.push_front(batch);
         drop(state);
+
         self.arrivals.notify_one();
     }
 
-    /// Answers queued operations whose deadline has passed. Their bytes are removed when the batch is sealed.
+    /// Fails the queued operations whose deadline has passed. Their bytes are removed when the batch is sealed.
     pub(super) fn expire(&self, now: Instant) {
         let mut late: Vec<Reply> = Vec::new();
         for op in self.state.lock().batches.iter_mut().flat_map(|batch| &mut batch.ops) {
@@ -252,10 +280,11 @@ impl ClassQueue {
                 late.extend(op.reply.take());
             }
         }
+
         self.fail(late, ReplicaError::NotSent);
     }
 
-    /// Records that a worker has connected, so the peer is reachable.
+    /// Records that a connection has opened, so the peer is reachable.
     pub(super) fn on_connected(&self) {
         let mut state = self.state.lock();
         state.connections += 1;
@@ -263,12 +292,12 @@ impl ClassQueue {
         state.gate = QueueGate::Open;
     }
 
-    /// Records that a worker's connection has ended.
+    /// Records that a connection has ended.
     pub(super) fn on_disconnected(&self) {
         self.state.lock().connections -= 1;
     }
 
-    /// Whether any worker has a connection.
+    /// Whether the queue has an open connection.
     pub(super) fn has_connection(&self) -> bool {
         self.connections() > 0
     }
@@ -294,11 +323,14 @@ impl ClassQueue {
         let batches = {
             let mut state = self.state.lock();
             state.gate = QueueGate::Broken { since: self.stats.now(), retry_at };
-            (state.ops, state.bytes) = (0, 0);
-            self.share_bytes(&mut state);
+            state.ops = 0;
+            state.bytes = 0;
+            self.publish_bytes(&mut state);
             std::mem::take(&mut state.batches)
         };
-        self.fail(batches.into_iter().flat_map(|batch| batch.ops).filter_map(|op| op.reply), ReplicaError::NotSent);
+
+        let replies = batches.into_iter().flat_map(|batch| batch.ops).filter_map(|op| op.reply);
+        self.fail(replies, ReplicaError::NotSent);
     }
 
     /// Makes the next connection attempt count as one after a failure. Operations are accepted meanwhile.
@@ -306,7 +338,8 @@ impl ClassQueue {
         self.state.lock().gate = QueueGate::Broken { since: self.stats.now(), retry_at: Instant::now() };
     }
 
-    /// Answers with an error, and counts it. The caller must hold no lock: a reply can queue the next operation.
+    /// Gives each operation the error, and counts it. The caller must hold no lock, because a reply callback can queue
+    /// the next operation.
     pub(super) fn fail(&self, replies: impl IntoIterator<Item = Reply>, error: ReplicaError) {
         for reply in replies {
             self.stats.op_failed(self.class, error);
@@ -317,11 +350,14 @@ impl ClassQueue {
 
 impl Drop for ClassQueue {
     fn drop(&mut self) {
-        self.stats.queued_bytes[self.class as usize].fetch_sub(self.state.get_mut().shared_bytes as u64, Relaxed);
+        let published = self.state.get_mut().published_bytes as u64;
+        self.stats.queued_bytes[self.class as usize].fetch_sub(published, Relaxed);
     }
 }
 
-impl State {
+impl QueueState {
+    /// Encodes an operation into the newest batch, or into a new one if it does not fit. Returns the reply callback if
+    /// the operation is too large for any batch.
     #[allow(clippy::too_many_arguments, reason = "the parts of one operation, passed on")]
     fn add(
         &mut self,
@@ -333,31 +369,45 @@ impl State {
         reply: Reply,
     ) -> Result<(), Reply> {
         let bytes_max = self.window.bytes();
-        let full = |batch: &Batch| batch.ops.len() >= options.batch_ops_max || batch.frames_bytes() >= bytes_max;
-        let mut batch = match self.batches.pop_back() {
-            Some(batch) if !full(&batch) => batch,
-            other => {
-                self.batches.extend(other);
-                Batch::new(self.capacity.min(bytes_max))
-            }
-        };
+        let mut batch = self.take_batch_with_room(options.batch_ops_max, bytes_max);
+
+        // The size of an operation is known only once it is encoded. So it is added first, and removed if it does not
+        // fit. An operation that is alone in its batch may exceed the window.
         let frame_bytes = batch.push(request, planned, trace, deadline, reply);
-        let too_large = frame_bytes > OP_BYTES_MAX;
-        let is_full = batch.ops.len() > 1 && batch.frames_bytes() > bytes_max;
-        let moved = if too_large || is_full { batch.pop() } else { None };
+        let is_too_large = frame_bytes > OP_BYTES_MAX;
+        let overfills_batch = batch.ops.len() > 1 && batch.frames_bytes() > bytes_max;
+        let removed = if is_too_large || overfills_batch { batch.pop() } else { None };
+
         if !batch.ops.is_empty() {
             self.batches.push_back(batch);
         }
-        if let Some((frame, op)) = moved {
-            if too_large {
-                return op.reply.map_or(Ok(()), Err);
+
+        if let Some((frame, op)) = removed {
+            if is_too_large {
+                return match op.reply {
+                    Some(reply) => Err(reply),
+                    None => Ok(()),
+                };
             }
+
             let mut next = Batch::new(frame.len());
             next.append(&frame, op);
             self.batches.push_back(next);
         }
+
         self.ops += 1;
         self.bytes += frame_bytes;
         Ok(())
+    }
+
+    /// Takes the newest batch out of the queue if it has room, and otherwise returns a new one.
+    #[inline]
+    fn take_batch_with_room(&mut self, ops_max: usize, bytes_max: usize) -> Batch {
+        let has_room = |batch: &mut Batch| batch.ops.len() < ops_max && batch.frames_bytes() < bytes_max;
+
+        match self.batches.pop_back_if(has_room) {
+            Some(batch) => batch,
+            None => Batch::new(self.last_batch_bytes.min(bytes_max)),
+        }
     }
 }

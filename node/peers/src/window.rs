@@ -1,13 +1,15 @@
-//! How many bytes a batch may have. That shrinks while the link to a far peer carries less than it is given.
+//! Congestion control for one queue: the window limits how many bytes a batch may have.
 //!
-//! What does not fit waits in the queue, where it fails at its deadline without having loaded the link.
+//! After each batch, `connection_worker.rs` narrows the window if the link to a far peer is congested, and widens it
+//! otherwise. Operations that do not fit wait in the queue, where they can fail at their deadline without having added
+//! to the load on the link.
 
 use tokio::time::Instant;
 
 /// The smallest window. A larger operation is still sent, alone.
 const BYTES_MIN: usize = 4 << 10;
 
-/// The limit of the bytes in flight, for each of a queue's usual connections.
+/// The limit of the bytes in flight, for each of a queue's regular connections.
 pub(super) struct Window {
     bytes: usize,
     bytes_max: usize,
@@ -15,7 +17,7 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// A window that is fully open, so that a link which keeps up never meets it.
+    /// A window that is fully open, so that a link which keeps up is never limited.
     pub(super) fn new(bytes_max: usize) -> Self {
         Self { bytes: bytes_max, bytes_max, narrowed_at: None }
     }
@@ -24,17 +26,22 @@ impl Window {
         self.bytes
     }
 
-    /// Takes a batch that was in time. A full window grows by a quarter in each round trip.
+    /// Grows the window after a batch that was in time. If batches fill the window, it grows by a quarter in each round
+    /// trip.
     pub(super) fn widen(&mut self, batch_bytes: usize) {
         self.bytes = (self.bytes + batch_bytes / 4).min(self.bytes_max);
     }
 
-    /// Takes a batch that was late, and halves what is in flight. One that left before the last halving says nothing about its effect.
-    pub(super) fn narrow(&mut self, left_at: Instant, bytes_in_flight: usize) {
-        if self.narrowed_at.is_none_or(|narrowed_at| left_at >= narrowed_at) {
-            self.bytes = (self.bytes.min(bytes_in_flight) / 2).max(BYTES_MIN).min(self.bytes_max);
-            self.narrowed_at = Some(Instant::now());
+    /// Halves the bytes in flight after a batch that was late.
+    pub(super) fn narrow(&mut self, sent_at: Instant, bytes_in_flight: usize) {
+        // A batch that left before the last halving says nothing about whether that halving has helped.
+        if self.narrowed_at.is_some_and(|narrowed_at| sent_at < narrowed_at) {
+            return;
         }
+
+        let halved = self.bytes.min(bytes_in_flight) / 2;
+        self.bytes = halved.max(BYTES_MIN).min(self.bytes_max);
+        self.narrowed_at = Some(Instant::now());
     }
 }
 

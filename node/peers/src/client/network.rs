@@ -1,0 +1,271 @@
+//! The state of peer communication that all worker threads share: this node's identity, the peers' addresses, and what
+//! has been measured of each peer. A node has one [`Network`], which both the sending and the accepting side use.
+//!
+//! Two ideas recur here:
+//! - A node's *pace* is how long it has recently taken to respond to a read (`Work::Answer`) or to sync a write
+//!   (`Work::Sync`). If all nodes are slow, a slow response from one peer is *excused*: it is no sign of a failure.
+//! - Messages carry a [`DiskReport`], which says how far the sender's disk has got, and what the sender remembers of
+//!   the receiver's disk. From it a node learns that its own disk has lost writes.
+
+use std::net::{IpAddr, UdpSocket};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
+use rondo_coordinator::Now;
+use rondo_coordinator::pace::Awaited;
+use rondo_gossip::health::{Work, pace};
+use rondo_ring::NodeId;
+use rondo_storage::store::{DiskReport, Store};
+use tokio::sync::watch;
+
+use crate::address::AddressBook;
+use crate::batch::DiskState;
+use crate::further_connections::Allowance;
+use crate::identity::Identity;
+use crate::options::PeerOptions;
+use crate::refusal::{Cause, RefusalLog};
+use crate::resolver::Resolver;
+use crate::stats::{Evidence, Health, PeerStats};
+use crate::times::own::OwnTimes;
+use crate::traffic_class::TrafficClass;
+
+/// State that all workers of this node share.
+pub struct Network {
+    pub(super) identity: Arc<Identity>,
+    pub(super) addresses: Arc<AddressBook>,
+    resolver: Arc<Resolver>,
+    own_ip: ArcSwapOption<IpAddr>,
+    pub(super) options: PeerOptions,
+    pub(super) health: Health,
+    own_times: Arc<OwnTimes>,
+    /// When a peer last asked this node to step down.
+    pub(crate) asked_to_step_down_at: Mutex<Option<Now>>,
+    /// See [`Self::announce_shutdown`].
+    pub(crate) is_shutting_down: AtomicBool,
+    /// Whether this node's disk completes no write in time. Every batch and response tells the peer.
+    pub(crate) is_stuck: AtomicBool,
+    refusals: RefusalLog,
+    /// The zero of [`Now`] in this process.
+    pub(super) origin: Instant,
+    /// Empty until [`Self::set_store`] is called.
+    pub(crate) store: OnceLock<Arc<Store>>,
+    /// Tells the workers that nodes were forgotten.
+    pub(super) forgotten: watch::Sender<()>,
+    pub(crate) further_connections: Allowance,
+}
+
+impl Network {
+    /// `origin` is the zero of [`Now`] in this process.
+    pub fn new(
+        identity: Arc<Identity>,
+        addresses: Arc<AddressBook>,
+        options: PeerOptions,
+        origin: Instant,
+    ) -> Arc<Self> {
+        let health = Health::new(origin);
+        let refusals = RefusalLog::default();
+        let resolver = Resolver::new(origin);
+
+        Arc::new(Self {
+            identity,
+            addresses,
+            resolver,
+            own_ip: ArcSwapOption::empty(),
+            options,
+            health,
+            own_times: OwnTimes::new(origin.into()),
+            asked_to_step_down_at: Mutex::default(),
+            is_shutting_down: AtomicBool::new(false),
+            is_stuck: AtomicBool::new(false),
+            refusals,
+            origin,
+            store: OnceLock::new(),
+            forgotten: watch::Sender::new(()),
+            further_connections: Allowance::default(),
+        })
+    }
+
+    /// Forgets a node that is no longer a member: its address, its statistics, and the connections of all workers.
+    pub fn forget(&self, node: NodeId) {
+        self.addresses.remove(node);
+
+        // A node that was forgotten earlier may have connected since, which creates its statistics again. So the
+        // statistics of every node without an address are removed.
+        self.health.retain(|node| self.addresses.get(node).is_some());
+        self.forgotten.send_replace(());
+    }
+
+    /// Sets the store whose disk state ([`DiskReport`]) every message carries from now on. Only the first call has an
+    /// effect.
+    pub fn set_store(&self, store: Arc<Store>) {
+        let _ = self.store.set(store);
+    }
+
+    /// The disk report for a message that is about to be sent to `node`. It is empty before there is a store.
+    pub fn disk_report_for(&self, node: NodeId) -> DiskReport {
+        self.store.get().map(|store| store.peer_disks().report_for(node)).unwrap_or_default()
+    }
+
+    /// Processes the disk report of a received message. Returns `false` if the report shows that this node's disk lacks
+    /// writes that it once had. The message must then not be combined with earlier reads from this disk.
+    ///
+    /// Returns `true` before there is a store.
+    pub fn on_disk_report(&self, from: NodeId, report: &DiskReport) -> bool {
+        self.store.get().is_none_or(|store| store.peer_disks().on_report(from, report))
+    }
+
+    /// What a batch or a response to `node` says about this node's disk.
+    pub(crate) fn disk_state_for(&self, node: NodeId) -> DiskState {
+        DiskState { report: self.disk_report_for(node), is_stuck: self.is_stuck.load(Ordering::Relaxed) }
+    }
+
+    /// Processes what a peer says about its disk. Returns the same as [`on_disk_report`](Self::on_disk_report).
+    pub(crate) fn on_disk_state(&self, from: NodeId, disk: &DiskState) -> bool {
+        self.health.note_stuck(from, disk.is_stuck);
+        self.on_disk_report(from, &disk.report)
+    }
+
+    /// The identity of this node.
+    pub fn identity(&self) -> &Arc<Identity> {
+        &self.identity
+    }
+
+    /// Advertised addresses of the other nodes.
+    pub fn addresses(&self) -> &Arc<AddressBook> {
+        &self.addresses
+    }
+
+    /// Resolver for addresses that contain host names.
+    pub fn resolver(&self) -> &Arc<Resolver> {
+        &self.resolver
+    }
+
+    /// Makes each response to a peer the last one on its connection. Closing a busy connection without notice would
+    /// race with the peer's next request, and leave the outcome of a forwarded write unknown.
+    pub fn announce_shutdown(&self) {
+        self.resolver().close();
+        self.is_shutting_down.store(true, Ordering::Relaxed);
+    }
+
+    /// The IP address from which this node connects to other nodes.
+    pub fn own_ip(&self) -> Option<IpAddr> {
+        self.own_ip.load().as_deref().copied()
+    }
+
+    /// Records an IP address of this node. The previous one stays while it is valid, as a machine may have several.
+    pub fn set_own_ip(&self, ip: IpAddr) {
+        if ip.is_unspecified() {
+            return;
+        }
+
+        // A socket can only be bound to an address that this machine has.
+        let is_still_own = |previous: IpAddr| previous == ip || UdpSocket::bind((previous, 0)).is_ok();
+        if !self.own_ip().is_some_and(is_still_own) {
+            self.own_ip.store(Some(Arc::new(ip)));
+        }
+    }
+
+    /// Limits and timeouts.
+    pub fn options(&self) -> &PeerOptions {
+        &self.options
+    }
+
+    /// Statistics of each peer.
+    pub fn health(&self) -> &Health {
+        &self.health
+    }
+
+    /// The signs that a peer is failing. There are none for a peer that was never contacted. Costs under a microsecond.
+    pub fn evidence(&self, node: NodeId) -> Evidence {
+        let Some(peer) = self.health.get(node) else { return Evidence::default() };
+
+        let farthest = || self.health.farthest();
+        let excused = |class| self.excused(node, class);
+        peer.evidence(&self.options, farthest, excused)
+    }
+
+    /// How long a batch to this peer may take, given the pace of all other nodes.
+    ///
+    /// The limit for reads ignores the time of syncs. A peer that hangs is therefore noticed as soon in a cluster with
+    /// slow disks as in one with fast disks.
+    pub(crate) fn excused(&self, node: NodeId, class: TrafficClass) -> Duration {
+        let pace = |works| self.pace(works, |other| other != node);
+        match class {
+            TrafficClass::Read | TrafficClass::List => Awaited::Step.limit(pace(&[Work::Answer])),
+            TrafficClass::Write | TrafficClass::Background | TrafficClass::Hint => {
+                Awaited::Step.limit(pace(&Work::ALL))
+            }
+            TrafficClass::Forward | TrafficClass::LocalForward => Awaited::Request.limit(pace(&Work::ALL)),
+        }
+    }
+
+    /// Whether all nodes respond late, and their pace is enough to explain how long this peer has been silent.
+    pub fn is_as_slow_as_others(&self, node: NodeId) -> bool {
+        let excused = self.excused(node, TrafficClass::Read);
+        let are_all_slow = excused > self.options.read.suspect_after;
+
+        let has_responded = |peer: Arc<PeerStats>| peer.was_alive_since(peer.now().saturating_sub(excused));
+        are_all_slow && self.health.get(node).is_some_and(has_responded)
+    }
+
+    /// The pace of this node or the median pace of the chosen peers, whichever is slower, for the slowest of `works`.
+    pub(crate) fn pace(&self, works: &[Work], is_chosen: impl Fn(NodeId) -> bool) -> Duration {
+        let peers = self.health.all();
+        let chosen = || peers.iter().filter(|(node, _)| is_chosen(**node));
+        let median_of_peers = |work| pace::of_most(chosen().filter_map(|(_, peer)| peer.pace(work)));
+
+        works.iter().map(|&work| self.own_times.pace(work).max(median_of_peers(work))).max().unwrap_or_default()
+    }
+
+    /// The pauses of this process, and the times of its syncs.
+    pub fn own_times(&self) -> &Arc<OwnTimes> {
+        &self.own_times
+    }
+
+    pub(crate) fn now(&self) -> Now {
+        tokio::time::Instant::from_std(self.origin).elapsed()
+    }
+
+    /// Times a sync of this node's disk, unless that was done recently.
+    pub(crate) fn probe_own_disk(&self) {
+        if let Some(store) = self.store.get() {
+            self.own_times.measure_sync(store);
+        }
+    }
+
+    /// The measured round trip to a far peer. Zero for a near one, and for one that has never responded.
+    pub fn distance(&self, node: NodeId) -> Duration {
+        self.health.get(node).map(|peer| peer.distance()).unwrap_or_default()
+    }
+
+    /// Handshakes that either side refused for this cause, since the process started.
+    pub fn refused(&self, cause: Cause) -> u64 {
+        self.refusals.count(cause)
+    }
+
+    pub(crate) fn refusals(&self) -> &RefusalLog {
+        &self.refusals
+    }
+
+    /// Records that `node` has responded at `address`. `sought` is the node that the caller expected there, if any.
+    pub(crate) fn note_success(&self, address: &str, node: NodeId, sought: Option<NodeId>) {
+        self.refusals.forget(address, sought);
+        self.resolver.on_reached(address);
+        self.health.entry(node).succeeded();
+    }
+
+    /// A nonce for a handshake, from the operating system's source of randomness.
+    pub(crate) fn nonce(&self) -> [u8; 32] {
+        let mut nonce = [0; 32];
+        getrandom::fill(&mut nonce).expect("invariant: the system has a source of randomness");
+        nonce
+    }
+
+    /// A random number for jitter. In the simulator, the seed determines it.
+    pub(crate) fn random(&self) -> u32 {
+        rondo_host::random() as u32
+    }
+}
