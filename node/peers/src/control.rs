@@ -1,4 +1,9 @@
-//! Control messages: gossip, cluster formation, the registry, anti-entropy. They are few, and each is its own request.
+//! Sends control messages: gossip, bootstrap, the catalogue, anti-entropy, and everything else that is not a replica
+//! operation. They are few, so they are not batched. Each is one request, with an opaque body.
+//!
+//! A message runs as a task of its own (`control/call.rs`), on a connection from a pool (`control/pool.rs`). Its time
+//! limit does not cover the whole call. It applies to each step of a new connection, and then to each *silence*, a time
+//! in which no byte moves. So a large message can cross a slow link (P8).
 
 mod call;
 mod pool;
@@ -18,20 +23,23 @@ use super::options::CONTROL_BYTES_MAX;
 use call::Call;
 use pool::Pool;
 
-/// A late answer to a probe is still a sign of life, and tells how crowded the link is.
-const PROBE_LIMITS: Limits = Limits { step: Duration::from_secs(5), silence: Duration::from_secs(10) };
+/// The limits of a probe are generous, because a late response is still a sign of life, and shows how congested the
+/// link is.
+const PROBE_LIMITS: TimeLimits = TimeLimits { step: Duration::from_secs(5), silence: Duration::from_secs(10) };
 
-struct Limits {
+/// The time limits of one message.
+struct TimeLimits {
     /// For each step of a new connection.
     step: Duration,
-    /// For the time in which no byte of the message or of its answer moves.
+    /// For the time in which no byte of the message or of its response moves.
     silence: Duration,
 }
 
-struct Answer {
+struct ControlResponse {
+    /// The node that responded.
     node: NodeId,
     body: Bytes,
-    /// Without the time for a new connection.
+    /// The time from sending to the response, without the time to open a connection.
     round_trip: Duration,
 }
 
@@ -47,78 +55,97 @@ impl Control {
         Self { network: Arc::clone(network), pool: Arc::new(Pool::new(network)) }
     }
 
-    /// Sends a message to an address ("host:port"), even if one of the nodes is not in a cluster yet. Returns which
-    /// node answered, which may be this one. At most `CONTROL_BYTES_MAX` each way.
+    /// Sends a message to an address ("host:port"), even if one of the nodes is not in a cluster yet. Returns the node
+    /// that responded, which may be this one, and its response. Each may be up to `CONTROL_BYTES_MAX` long.
     ///
-    /// `limit` applies to each step of a new connection, and then to each silence. It grows with the distance and the delay.
+    /// `limit` applies to each step of a new connection, and then to each silence. It is extended for a peer that is
+    /// far away or behind a congested link.
     pub async fn call_address(
         &self,
         address: &str,
         body: Bytes,
         limit: Duration,
     ) -> Result<(NodeId, Bytes), PeerError> {
-        self.call(address, None, body, self.limits(limit)).await.map(|answer| (answer.node, answer.body))
+        let response = self.call(address, None, body, self.limits(limit)).await?;
+        Ok((response.node, response.body))
     }
 
-    /// Sends a message to a node at its advertised address.
+    /// Sends a message to a node at its advertised address. An error in sending counts as a failure of that node.
     pub async fn call_node(&self, node: NodeId, body: Bytes, limit: Duration) -> Result<Bytes, PeerError> {
         let address = self.network.addresses().get(node).ok_or(PeerError::NoAddress(node))?;
-        let answer = self.call(&address, Some(node), body, self.limits(limit)).await;
-        answer.map(|answer| answer.body).inspect_err(|_| self.network.health().entry(node).failed())
+
+        match self.call(&address, Some(node), body, self.limits(limit)).await {
+            Ok(response) => Ok(response.body),
+            Err(error) => {
+                self.network.health().entry(node).failed();
+                Err(error)
+            }
+        }
     }
 
-    /// Sends a small message that the node answers without its disk, and measures the round trip with it. After `limit` the
-    /// node counts as failing, but the wait goes on.
+    /// Sends a small message to which the node responds without using its disk, and measures the round trip. After
+    /// `limit` the node counts as failing, but the call keeps waiting for the response.
     pub async fn probe(&self, node: NodeId, body: Bytes, limit: Duration) -> Result<Bytes, PeerError> {
         let address = self.network.addresses().get(node).ok_or(PeerError::NoAddress(node))?;
         let peer = self.network.health().entry(node);
+
         let limit = self.limits(limit).silence;
-        let limits = Limits { step: PROBE_LIMITS.step.max(limit), silence: PROBE_LIMITS.silence.max(limit) };
+        let limits = TimeLimits { step: PROBE_LIMITS.step.max(limit), silence: PROBE_LIMITS.silence.max(limit) };
+
         let mut calling = pin!(self.call(&address, Some(node), body, limits));
-        let answer = match timeout(limit + peer.round_trips.allowance(), &mut calling).await {
-            Ok(answer) => answer.inspect_err(|_| peer.failed())?,
+        let response = match timeout(limit + peer.round_trips.allowance(), &mut calling).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(error)) => {
+                peer.failed();
+                return Err(error);
+            }
             Err(_) => {
-                // The error that may follow comes too late to say anything about the node.
+                // The failure is recorded now. An error that follows comes too late to say anything about the node.
                 peer.failed();
                 calling.await?
             }
         };
-        peer.round_trips.note(answer.round_trip);
-        Ok(answer.body)
+
+        peer.round_trips.note(response.round_trip);
+        Ok(response.body)
     }
 
-    /// Sends a message that tests the path to a node. Its loss does not count as a failure of the node, because that would show only
-    /// after seconds, when the path may work again.
+    /// Sends a message that tests the path to a node. Its loss does not count as a failure of the node, because the
+    /// loss shows only after seconds, when the path may work again.
     pub async fn test_path(&self, node: NodeId, body: Bytes) -> Result<Bytes, PeerError> {
         let address = self.network.addresses().get(node).ok_or(PeerError::NoAddress(node))?;
-        self.call(&address, Some(node), body, PROBE_LIMITS).await.map(|answer| answer.body)
+        let response = self.call(&address, Some(node), body, PROBE_LIMITS).await?;
+        Ok(response.body)
     }
 
-    fn limits(&self, silence: Duration) -> Limits {
+    fn limits(&self, silence: Duration) -> TimeLimits {
         let options = self.network.options();
         let silence = silence.max(options.control_timeout_min);
-        Limits { step: silence.min(options.connect_timeout), silence }
+        TimeLimits { step: silence.min(options.connect_timeout), silence }
     }
 
-    /// Drops the idle connections to a node, and those that are closed.
+    /// Drops the idle connections to a node, and all connections that are closed.
     pub fn forget(&self, node: NodeId) {
         self.pool.forget(node);
     }
 
+    /// Starts the task for a message, and waits for its result. `expects` is the node that must be at the address.
     async fn call(
         &self,
         address: &str,
         expects: Option<NodeId>,
         body: Bytes,
-        limits: Limits,
-    ) -> Result<Answer, PeerError> {
+        limits: TimeLimits,
+    ) -> Result<ControlResponse, PeerError> {
         if body.len() > CONTROL_BYTES_MAX {
             return Err(PeerError::TooLarge(CONTROL_BYTES_MAX));
         }
+
         let (sender, result) = oneshot::channel();
         let call =
-            Call { pool: self.pool.clone(), address: address.into(), expects, body, limits, sender: Some(sender) };
+            Call { pool: self.pool.clone(), address: address.into(), expects, body, limits, caller: Some(sender) };
         rondo_host::spawn(call.run());
+
         // The task ends without a result only if the process does.
         result.await.unwrap_or(Err(PeerError::TimedOut))
     }

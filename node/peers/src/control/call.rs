@@ -1,4 +1,8 @@
-//! One control message. It runs as a task of its own, so that its connection outlives a sender that has stopped waiting (P9).
+//! Sends one control message: gets a connection from the pool, sends the request, and waits for the response.
+//!
+//! A [`Call`] runs as a task of its own, so that it can outlive its caller's time limit. When the limit passes, the
+//! caller gets an error, but the handshake or request continues, and its connection goes back to the pool. Otherwise
+//! each timeout would cost a slow peer a new handshake, and make it slower still (P9).
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -9,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::pool::{ConnectionChoice, Pool};
-use super::{Answer, Limits};
+use super::{ControlResponse, TimeLimits};
 use crate::ROUTE_CONTROL;
 use crate::connection::Connection;
 use crate::connection::opening::{Opening, Steps, until};
@@ -20,11 +24,12 @@ use crate::options::{CONTROL_BYTES_MAX, LATE_MAX};
 pub(super) struct Call {
     pub(super) pool: Arc<Pool>,
     pub(super) address: String,
+    /// The node that must be at the address, or `None` if any node will do.
     pub(super) expects: Option<NodeId>,
     pub(super) body: Bytes,
-    pub(super) limits: Limits,
-    /// `None` once the sender has its result.
-    pub(super) sender: Option<oneshot::Sender<Result<Answer, PeerError>>>,
+    pub(super) limits: TimeLimits,
+    /// Where the result goes. `None` once the caller has a result.
+    pub(super) caller: Option<oneshot::Sender<Result<ControlResponse, PeerError>>>,
 }
 
 impl Call {
@@ -33,85 +38,103 @@ impl Call {
         self.report(result);
     }
 
-    /// Only the first result reaches the sender.
-    fn report(&mut self, result: Result<Answer, PeerError>) {
-        if let Some(sender) = self.sender.take() {
-            // The sender may have been cancelled.
-            let _ = sender.send(result);
+    /// Only the first result reaches the caller.
+    fn report(&mut self, result: Result<ControlResponse, PeerError>) {
+        if let Some(caller) = self.caller.take() {
+            // The caller may have been cancelled.
+            let _ = caller.send(result);
         }
     }
 
+    /// Whether the caller is still waiting for a result.
     fn is_awaited(&self) -> bool {
-        self.sender.as_ref().is_some_and(|sender| !sender.is_closed())
+        self.caller.as_ref().is_some_and(|caller| !caller.is_closed())
     }
 
-    async fn send(&mut self) -> Result<Answer, PeerError> {
+    async fn send(&mut self) -> Result<ControlResponse, PeerError> {
         let steps = Steps::new(&self.pool.network, self.expects, self.limits.step);
+
         loop {
-            match self.pool.turn(&self.address, self.expects, &steps).await.ok_or(PeerError::HandshakeTimedOut)? {
+            let choice = self.pool.choose_connection(&self.address, self.expects, &steps).await;
+            match choice.ok_or(PeerError::HandshakeTimedOut)? {
                 ConnectionChoice::Reuse(connection) => match self.post(connection).await {
-                    // The peer has closed the connection while it was idle.
+                    // The peer has closed the connection while it was idle, so try another one.
                     Err(PeerError::NotSent) if self.is_awaited() => {}
-                    answer => return answer,
+                    response => return response,
                 },
                 ConnectionChoice::Dial => {
                     let opened = self.dial(&steps).await;
-                    self.pool.on_dialled(&self.address, &steps, opened.as_ref().ok().map(|opened| opened.node));
+                    let reached = opened.as_ref().ok().map(|connection| connection.node);
+                    self.pool.on_dialled(&self.address, &steps, reached);
+
                     return self.post(opened?).await;
                 }
             }
         }
     }
 
+    /// Opens a new connection. If a step misses its limit, the caller gets an error, but the handshake usually
+    /// continues.
     async fn dial(&mut self, steps: &Arc<Steps>) -> Result<Connection, PeerError> {
         let mut opening =
             Opening::new(&self.pool.network, &self.address, Purpose::Control, self.expects, steps.clone());
         if let Some(opened) = until(|| steps.due(), opening.result.as_mut()).await {
             return opened;
         }
+
         if self.pool.is_surplus(&self.address, steps) {
             return Err(PeerError::HandshakeTimedOut);
         }
+
         self.report(Err(PeerError::HandshakeTimedOut));
         opening.result.await
     }
 
-    async fn post(&mut self, mut connection: Connection) -> Result<Answer, PeerError> {
+    /// Sends the message if the caller still waits, and returns the connection to the pool unless it has failed.
+    async fn post(&mut self, mut connection: Connection) -> Result<ControlResponse, PeerError> {
         if !self.is_awaited() {
-            // The sender may have been told that nothing was sent.
+            // The caller may have been told that nothing was sent, so the message must not be sent now.
             self.pool.keep(&self.address, connection);
             return Err(PeerError::NotSent);
         }
+
         let node = connection.node;
-        let sent = Instant::now();
+        let sent_at = Instant::now();
         let body = self.exchange(&mut connection).await?;
-        // An answer that comes too late must not clear the suspicion that its timeout has raised.
+
+        // A response that comes too late must not clear the suspicion that its timeout has raised.
         if self.is_awaited() {
             self.pool.network.note_success(&self.address, node, self.expects);
         }
+
         self.pool.keep(&self.address, connection);
-        Ok(Answer { node, body, round_trip: sent.elapsed() })
+        Ok(ControlResponse { node, body, round_trip: sent_at.elapsed() })
     }
 
+    /// Sends the request and waits for the response, even after the caller has been told of a timeout.
     async fn exchange(&mut self, connection: &mut Connection) -> Result<Bytes, PeerError> {
         let peer = self.pool.network.health().entry(connection.node);
         let progress = connection.progress.clone();
-        let sent = Instant::now();
-        let after_silence = |limit| progress.last().max(sent) + limit + peer.round_trips.allowance();
+        let sent_at = Instant::now();
+
+        let deadline_after_silence = |limit| progress.last().max(sent_at) + limit + peer.round_trips.allowance();
         let mut posting = pin!(connection.post(ROUTE_CONTROL, self.body.clone(), CONTROL_BYTES_MAX));
 
-        // The limit can be long. A sender that gives up earlier expects the connection to close, which ends the peer's work.
-        let (silence, sender) = (self.limits.silence, self.sender.as_mut().ok_or(PeerError::NotSent)?);
+        // The limit can be long, so a caller that gives up earlier also ends this wait. It expects the connection to
+        // close, which ends the peer's work.
+        let silence = self.limits.silence;
+        let caller = self.caller.as_mut().ok_or(PeerError::NotSent)?;
         let in_time = tokio::select! {
             biased;
-            answer = until(|| after_silence(silence), posting.as_mut()) => answer,
-            () = sender.closed() => None,
+            response = until(|| deadline_after_silence(silence), posting.as_mut()) => response,
+            () = caller.closed() => None,
         };
-        if let Some(answer) = in_time {
-            return answer;
+        if let Some(response) = in_time {
+            return response;
         }
 
+        // The caller gets its error now. The connection can still be reused if the response arrives soon.
         self.report(Err(PeerError::TimedOut));
-        until(|| after_silence(LATE_MAX), posting).await.unwrap_or(Err(PeerError::TimedOut))
+        until(|| deadline_after_silence(LATE_MAX), posting).await.unwrap_or(Err(PeerError::TimedOut))
     }
 }

@@ -1,7 +1,12 @@
-//! The control connections to each address: those that are idle, and those that are being opened.
+//! The pool of connections for control messages. For each address it keeps the idle connections, and tracks the
+//! *dials*, which are the attempts to connect that are in progress.
 //!
-//! Gossip and votes are sent on timers, whether or not earlier messages were answered. If each of them could begin a handshake, a
-//! peer would get more work the slower it is (P9).
+//! Gossip and votes are sent on timers, whether or not earlier messages got a response. If each message could begin a
+//! handshake, a peer would get more work the slower it is (P9). So the pool holds new dials back in two cases:
+//! - The last handshake was slow. For the same length of time again, one dial begins for each one that ends.
+//! - The address accepts connections but does not complete their handshakes. Dials are then `SILENT_PAUSE` apart.
+//!
+//! A message that is held back waits for an idle connection, or until it may dial.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,14 +24,14 @@ use crate::connection::opening::{CONNECT_TRIPS, Steps};
 
 /// Maximum number of idle connections per address: as many as a node uses when it copies partitions.
 const IDLE_PER_ADDRESS_MAX: usize = 8;
-/// The same for a far or slow peer, with which more messages are in flight.
+/// Maximum number of idle connections to a far or slow peer, which has more messages in flight.
 const IDLE_PER_FAR_ADDRESS_MAX: usize = 40;
 /// Maximum number of addresses with idle connections. Further connections are not kept.
 const ADDRESSES_MAX: usize = 1_024;
 /// Maximum number of late handshakes per address that continue. A peer that wakes up has to complete each of them.
 const LATE_DIALS_MAX: usize = 4;
-/// The time between two attempts while an address accepts connections and completes no handshake. It is short, because a proxy
-/// in front of a cut link does the same, and may never deliver the earlier attempts.
+/// The time between two dials while an address accepts connections but completes no handshake. It is short, because a
+/// proxy in front of a cut link behaves in the same way, and may never deliver the earlier attempts.
 const SILENT_PAUSE: Duration = Duration::from_millis(250);
 
 pub(super) struct Pool {
@@ -37,6 +42,7 @@ pub(super) struct Pool {
 /// How a message gets its connection.
 pub(super) enum ConnectionChoice {
     Reuse(Connection),
+    /// Open a new connection.
     Dial,
 }
 
@@ -46,9 +52,12 @@ struct Connections {
     idle: Vec<Connection>,
     /// Oldest first.
     dials: Vec<Dial>,
-    /// If the last handshake was slow: the period of the same length that follows it.
-    slow: Option<Range<Instant>>,
+    /// Set if the last handshake was slow. The period begins at the end of that handshake, and lasts as long as it
+    /// took.
+    slow_period: Option<Range<Instant>>,
+    /// The round trip to the node that was last reached here, if it is far away. Otherwise zero.
     distance: Duration,
+    /// Wakes waiting messages when a dial ends or a connection becomes idle.
     changed: watch::Sender<()>,
 }
 
@@ -62,21 +71,31 @@ impl Connections {
     /// The time before which no further handshake may begin, unless one ends. `None` if the peer keeps up.
     fn paused_until(&self, connect_timeout: Duration) -> Option<Instant> {
         let now = Instant::now();
-        let newest = self.dials.last()?.began;
-        // An attempt that was not accepted has cost the peer nothing.
-        let is_stuck = |dial: &Dial| dial.steps.is_accepted() && self.is_slow(now - dial.began, connect_timeout);
-        match &self.slow {
-            // One handshake begins for each one that ends.
-            Some(slow) if slow.contains(&newest) && slow.contains(&now) => Some(slow.end),
-            _ if self.dials.iter().any(is_stuck) => Some(newest + SILENT_PAUSE).filter(|next| now < *next),
-            _ => None,
+        let newest_began = self.dials.last()?.began;
+
+        // After a slow handshake, one dial begins for each one that ends.
+        if let Some(period) = &self.slow_period
+            && period.contains(&newest_began)
+            && period.contains(&now)
+        {
+            return Some(period.end);
         }
+
+        // A dial that was not accepted has cost the peer nothing, so it holds no other back.
+        let is_stuck = |dial: &Dial| dial.steps.is_accepted() && self.is_slow(now - dial.began, connect_timeout);
+        if !self.dials.iter().any(is_stuck) {
+            return None;
+        }
+
+        let next_dial_at = newest_began + SILENT_PAUSE;
+        if now < next_dial_at { Some(next_dial_at) } else { None }
     }
 
     fn is_slow(&self, handshake: Duration, connect_timeout: Duration) -> bool {
         handshake >= connect_timeout + CONNECT_TRIPS * self.distance
     }
 
+    /// The index of a dial, which is also the number of older dials. A dial is identified by its steps.
     fn position(&self, steps: &Arc<Steps>) -> Option<usize> {
         self.dials.iter().position(|dial| Arc::ptr_eq(&dial.steps, steps))
     }
@@ -91,9 +110,11 @@ impl Pool {
         Self { network: Arc::clone(network), addresses: Mutex::default() }
     }
 
-    /// Waits for an idle connection, or until a handshake with these steps may begin. `None` if that takes longer than a step may.
+    /// Waits for an idle connection, or until a dial with these steps may begin. Returns `None` if that takes longer
+    /// than one step may.
+    ///
     /// After [`ConnectionChoice::Dial`], the caller must call [`on_dialled`](Self::on_dialled).
-    pub(super) async fn turn(
+    pub(super) async fn choose_connection(
         &self,
         address: &str,
         expects: Option<NodeId>,
@@ -102,18 +123,21 @@ impl Pool {
         loop {
             let (mut changes, paused_until) = {
                 let mut addresses = self.addresses.lock();
-                let to = Self::entry(&mut addresses, address);
-                // If a connection leads to another node than expected, a new one shows which node is there now.
-                to.idle.retain(|idle| !idle.is_closed() && expects.is_none_or(|node| node == idle.node));
-                if let Some(connection) = to.idle.pop() {
+                let connections = Self::entry(&mut addresses, address);
+
+                // A connection to an unexpected node is dropped. A new one shows which node is there now.
+                connections.idle.retain(|idle| !idle.is_closed() && expects.is_none_or(|node| node == idle.node));
+                if let Some(connection) = connections.idle.pop() {
                     return Some(ConnectionChoice::Reuse(connection));
                 }
-                let Some(paused_until) = to.paused_until(self.network.options().connect_timeout) else {
-                    to.dials.push(Dial { began: Instant::now(), steps: Arc::clone(steps) });
+
+                let Some(paused_until) = connections.paused_until(self.network.options().connect_timeout) else {
+                    connections.dials.push(Dial { began: Instant::now(), steps: Arc::clone(steps) });
                     return Some(ConnectionChoice::Dial);
                 };
-                (to.changed.subscribe(), paused_until)
+                (connections.changed.subscribe(), paused_until)
             };
+
             let _ = timeout_at(paused_until.min(steps.due()), changes.changed()).await;
             if Instant::now() >= steps.due() {
                 return None;
@@ -123,54 +147,58 @@ impl Pool {
 
     /// Whether so many older attempts are in progress that this one is not worth continuing once it is late.
     pub(super) fn is_surplus(&self, address: &str, steps: &Arc<Steps>) -> bool {
-        self.addresses
-            .lock()
-            .get(address)
-            .and_then(|to| to.position(steps))
-            .is_some_and(|older| older >= LATE_DIALS_MAX)
+        let addresses = self.addresses.lock();
+        let older_dials = addresses.get(address).and_then(|connections| connections.position(steps));
+        older_dials.is_some_and(|older| older >= LATE_DIALS_MAX)
     }
 
-    /// Notes the end of an attempt, with the node that it has reached.
+    /// Notes the end of a dial. `reached` is the node that it has connected to, or `None` if it has failed.
     pub(super) fn on_dialled(&self, address: &str, steps: &Arc<Steps>, reached: Option<NodeId>) {
         let mut addresses = self.addresses.lock();
-        let Some(to) = addresses.get_mut(address) else { return };
-        let Some(index) = to.position(steps) else { return };
-        let took = to.dials.remove(index).began.elapsed();
+        let Some(connections) = addresses.get_mut(address) else { return };
+        let Some(index) = connections.position(steps) else { return };
+
+        let took = connections.dials.remove(index).began.elapsed();
         if let Some(node) = reached {
-            // The attempts that this one has overtaken may be lost, and say nothing about the peer.
-            to.dials.drain(..index);
-            to.distance = self.network.distance(node);
+            // The older dials, which this one has overtaken, may be lost, and say nothing about the peer.
+            connections.dials.drain(..index);
+            connections.distance = self.network.distance(node);
+
             let now = Instant::now();
-            to.slow = to.is_slow(took, self.network.options().connect_timeout).then(|| now..now + took);
+            let was_slow = connections.is_slow(took, self.network.options().connect_timeout);
+            connections.slow_period = if was_slow { Some(now..now + took) } else { None };
         }
-        to.changed.send_replace(());
+
+        connections.changed.send_replace(());
     }
 
     /// Keeps a connection for the next message, if there is room.
     pub(super) fn keep(&self, address: &str, connection: Connection) {
         let peer = self.network.health().get(connection.node);
-        let is_prompt = peer.is_none_or(|peer| peer.round_trips.allowance().is_zero());
-        let idle_max = if is_prompt { IDLE_PER_ADDRESS_MAX } else { IDLE_PER_FAR_ADDRESS_MAX };
+        let is_near_and_quick = peer.is_none_or(|peer| peer.round_trips.allowance().is_zero());
+        let idle_max = if is_near_and_quick { IDLE_PER_ADDRESS_MAX } else { IDLE_PER_FAR_ADDRESS_MAX };
+
         let mut addresses = self.addresses.lock();
         let has_room = addresses.len() <= ADDRESSES_MAX;
-        let to = Self::entry(&mut addresses, address);
-        if has_room && to.idle.len() < idle_max {
-            to.idle.push(connection);
-            to.changed.send_replace(());
+        let connections = Self::entry(&mut addresses, address);
+        if has_room && connections.idle.len() < idle_max {
+            connections.idle.push(connection);
+            connections.changed.send_replace(());
         }
     }
 
-    /// Drops the idle connections to a node, and those that are closed.
+    /// Drops the idle connections to a node, and all connections that are closed.
     pub(super) fn forget(&self, node: NodeId) {
-        self.addresses.lock().retain(|_, to| {
-            to.idle.retain(|connection| connection.node != node && !connection.is_closed());
-            to.is_used()
+        self.addresses.lock().retain(|_, connections| {
+            connections.idle.retain(|connection| connection.node != node && !connection.is_closed());
+            connections.is_used()
         });
     }
 
+    /// The connections to an address. If there are too many addresses, the unused ones are removed first.
     fn entry<'a>(addresses: &'a mut BTreeMap<String, Connections>, address: &str) -> &'a mut Connections {
         if addresses.len() > ADDRESSES_MAX {
-            addresses.retain(|_, to| to.is_used());
+            addresses.retain(|_, connections| connections.is_used());
         }
         addresses.entry(address.into()).or_default()
     }
