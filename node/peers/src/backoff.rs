@@ -1,4 +1,4 @@
-//! Pauses between connection attempts.
+//! How long a traffic class pauses after it has failed to connect to a peer: exponential backoff with jitter.
 
 use std::time::Duration;
 

@@ -1,4 +1,12 @@
-//! A connection to a peer, on the connecting side.
+//! A connection to a peer, on the connecting side. Both batches and control messages use it.
+//!
+//! [`Connection`] sends one HTTP request at a time, over TCP or over the simulator's link. [`Attempt`] creates one in
+//! these steps, whose time limits are in `connection/opening.rs`:
+//!
+//! 1. Find the peer's socket address, and connect.
+//! 2. Begin TLS, if this node has a certificate.
+//! 3. Send a *hello*, and receive a *challenge*. They name the nodes and their cluster, and agree on a wire version.
+//! 4. Exchange *proofs* that both nodes know the cluster's secret, which itself is never sent (P3).
 
 pub(super) mod opening;
 
@@ -33,7 +41,8 @@ use opening::Steps;
 
 /// Maximum size of the read buffer, chosen so that large batches need few reads.
 const READ_BUFFER_BYTES_MAX: usize = 256 << 10;
-/// How long only the announced socket address of a node is tried, before its host name is looked up as well.
+/// A node that is known by a host name can also announce its socket address. That address is tried alone for this long,
+/// before the host name is looked up as well.
 const HEAD_START: Duration = Duration::from_millis(100);
 
 /// A connection with a completed handshake. It carries one request at a time.
@@ -43,6 +52,7 @@ pub(super) struct Connection {
     pub(super) node: NodeId,
     /// The version of the batches on this connection.
     pub(super) wire: u8,
+    /// When bytes last moved on this connection.
     pub(super) progress: Progress,
 }
 
@@ -53,7 +63,9 @@ enum Transport {
 
 struct Http {
     sender: SendRequest<Full<Bytes>>,
+    /// The task that does hyper's I/O.
     driver: AbortHandle,
+    /// The `Host` header of each request.
     host: HeaderValue,
 }
 
@@ -65,7 +77,9 @@ impl Connection {
         }
     }
 
-    /// Sends one request. `NotSent` means that nothing of it was sent (P2). Any other error makes it unusable.
+    /// Sends one request, and returns the body of the response, which may be up to `max` bytes long.
+    ///
+    /// `NotSent` means that no part of the request was sent (P2). After any other error, the connection is unusable.
     pub(super) async fn post(&mut self, route: &'static str, body: Bytes, max: usize) -> Result<Bytes, PeerError> {
         match &mut self.transport {
             Transport::Http(http) => http.post(route, body, max).await,
@@ -75,58 +89,71 @@ impl Connection {
 
                 match response.ok_or(PeerError::TimedOut)? {
                     (200, body) => Ok(body),
-                    (status, body) => Err(denial(status, Some(body))),
+                    (status, body) => Err(error_for_status(status, Some(body))),
                 }
             }
         }
     }
 }
 
-fn denial(status: u16, body: Option<Bytes>) -> PeerError {
-    body.and_then(handshake::decode_refusal).map_or(PeerError::Status(status), PeerError::from)
+/// The error for a response other than 200. If the peer has refused a handshake, the body says why.
+fn error_for_status(status: u16, body: Option<Bytes>) -> PeerError {
+    match body.and_then(handshake::decode_refusal) {
+        Some(refused) => refused.into(),
+        None => PeerError::Status(status),
+    }
 }
 
 impl Http {
     async fn post(&mut self, route: &'static str, body: Bytes, max: usize) -> Result<Bytes, PeerError> {
         self.sender.ready().await.map_err(|_| PeerError::NotSent)?;
+
         let mut request = Request::new(Full::new(body));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = Uri::from_static(route);
         request.headers_mut().insert(HOST, self.host.clone());
+
         let response = match self.sender.try_send_request(request).await {
             Ok(response) => response,
+            // hyper hands the request back if it has not written any of it.
             Err(error) if error.message().is_some() => return Err(PeerError::NotSent),
             Err(error) => return Err(error.into_error().into()),
         };
+
         let status = response.status();
         // The caller limits the time.
         let read = |max| body::read(response.into_body(), max, Duration::MAX, || ());
         if status == StatusCode::OK {
             return read(max).await;
         }
-        Err(denial(status.as_u16(), read(MESSAGE_BYTES_MAX).await.ok()))
+
+        let explanation = read(MESSAGE_BYTES_MAX).await.ok();
+        Err(error_for_status(status.as_u16(), explanation))
     }
 }
 
 impl Drop for Http {
     fn drop(&mut self) {
-        // With a request in flight, the connection would otherwise stay open until the peer answers.
+        // With a request in flight, the connection would otherwise stay open until the peer responds.
         self.driver.abort();
     }
 }
 
-/// What a connection is opened for.
+/// One attempt to open a connection.
 struct Attempt {
     network: Arc<Network>,
     address: String,
     purpose: Purpose,
+    /// The node that must be at the address, or `None` if any node will do.
     expects: Option<NodeId>,
     steps: Arc<Steps>,
 }
 
 impl Attempt {
+    /// Opens the connection, and records a success or a refusal.
     async fn run(&self) -> Result<Connection, PeerError> {
         let opened = self.open().await;
+
         match &opened {
             Ok(connection) => self.network.note_success(&self.address, connection.node, self.expects),
             Err(error) => {
@@ -141,61 +168,77 @@ impl Attempt {
     /// Connects to the socket address that the node has announced, or else to the addresses of its host name.
     async fn open(&self) -> Result<Connection, PeerError> {
         if let Some(host) = simulated::host() {
-            let link = host.connect(&self.address).await.map_err(|error| self.failed(error))?;
+            let link = host.connect(&self.address).await.map_err(|error| self.connect_error(error))?;
             self.steps.on_accepted();
             return self.shake_hands(Transport::Simulated(link), Progress::new(), None).await;
         }
+
         let look_up = || self.network.resolver().look_up(&self.address);
         let Some(socket) = self.network.resolver().socket(&self.address) else {
             return self.connect(&look_up().await?).await;
         };
+
         let named = async {
             let found = look_up().await?;
-            // Otherwise a slow peer would get two handshakes for each connection (P9).
+
+            // If the name leads to the announced address, wait while the handshake there is in progress. Otherwise a
+            // slow peer would get two handshakes for each connection (P9).
             while found.contains(&socket) && self.steps.is_accepted() {
                 sleep(HEAD_START).await;
             }
             self.connect(&found).await
         };
-        first(self.connect(&[socket]), named).await
+
+        race(self.connect(&[socket]), named).await
     }
 
     /// Connects to the first of these socket addresses that accepts, and does the handshake.
     async fn connect(&self, found: &[SocketAddr]) -> Result<Connection, PeerError> {
-        let stream = self.reach(found).await?;
+        let stream = self.connect_tcp(found).await?;
         self.steps.on_accepted();
-        self.secure(stream, found).await.inspect_err(|_| self.steps.on_closed())
+        self.start_tls(stream, found).await.inspect_err(|_| self.steps.on_closed())
     }
 
     /// Begins TLS if this node speaks it, and does the handshake.
-    async fn secure(&self, stream: TcpStream, found: &[SocketAddr]) -> Result<Connection, PeerError> {
-        let Some(tls) = self.network.identity().tls() else { return self.greet(stream, None).await };
+    async fn start_tls(&self, stream: TcpStream, found: &[SocketAddr]) -> Result<Connection, PeerError> {
+        let Some(tls) = self.network.identity().tls() else { return self.start_http(stream, None).await };
         self.steps.begin();
+
         let error = match tls.connect(stream).await {
-            Ok((stream, exporter)) => return self.greet(stream, Some(exporter)).await,
+            Ok((stream, exporter)) => return self.start_http(stream, Some(exporter)).await,
             Err(error) => error,
         };
+
         match TlsFailure::of(&error) {
-            // Nodes get their certificates one after the other.
+            // Nodes get their certificates one after the other, so this peer may not use TLS yet.
             Some(TlsFailure::Plain) if tls.is_optional => {
                 self.steps.begin();
-                self.greet(self.reach(found).await?, None).await
+                let plain = self.connect_tcp(found).await?;
+                self.start_http(plain, None).await
             }
             Some(failure) => Err(failure.into()),
-            None => Err(self.failed(error)),
+            None => Err(self.connect_error(error)),
         }
     }
 
     /// Connects to the first address that accepts. Each gets a share of the remaining time, so that one that
     /// drops packets does not use up the time of the next.
-    async fn reach(&self, found: &[SocketAddr]) -> Result<TcpStream, PeerError> {
-        let mut last = io::Error::from(io::ErrorKind::NotFound);
+    async fn connect_tcp(&self, found: &[SocketAddr]) -> Result<TcpStream, PeerError> {
+        let mut last_error = io::Error::from(io::ErrorKind::NotFound);
+
         for (index, candidate) in found.iter().enumerate() {
-            let (left, sharing) = (self.steps.due() - Instant::now(), (found.len() - index) as u32);
-            let share = if sharing == 1 { left } else { left.min(self.network.options().connect_timeout) / sharing };
+            let time_left = self.steps.due() - Instant::now();
+            let candidates_left = (found.len() - index) as u32;
+            let share = if candidates_left == 1 {
+                time_left
+            } else {
+                time_left.min(self.network.options().connect_timeout) / candidates_left
+            };
+
             match timeout_at(Instant::now() + share, TcpStream::connect(candidate)).await {
                 Ok(Ok(stream)) => {
-                    stream.set_nodelay(true).map_err(|error| self.failed(error))?;
+                    stream.set_nodelay(true).map_err(|error| self.connect_error(error))?;
+
                     // A loopback address is of no use to other machines.
                     if let Ok(from) = stream.local_addr()
                         && !from.ip().is_loopback()
@@ -204,32 +247,39 @@ impl Attempt {
                     }
                     return Ok(stream);
                 }
-                Ok(Err(error)) => last = error,
-                Err(_) => last = io::ErrorKind::TimedOut.into(),
+                Ok(Err(error)) => last_error = error,
+                Err(_) => last_error = io::ErrorKind::TimedOut.into(),
             }
         }
-        Err(self.failed(last))
+
+        Err(self.connect_error(last_error))
     }
 
-    fn failed(&self, source: io::Error) -> PeerError {
+    fn connect_error(&self, source: io::Error) -> PeerError {
         PeerError::Connect { address: self.address.clone(), source }
     }
 
-    async fn greet(
+    /// Starts HTTP on the stream, and does the handshake. `exporter` is keying material of the TLS connection, if there
+    /// is one, and binds the proofs to that connection.
+    async fn start_http(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         exporter: Option<Exporter>,
     ) -> Result<Connection, PeerError> {
-        let (mut builder, progress) = (http1::Builder::new(), Progress::new());
+        let progress = Progress::new();
+        let mut builder = http1::Builder::new();
         builder.writev(true).max_buf_size(READ_BUFFER_BYTES_MAX);
-        let (sender, http) = builder.handshake(TokioIo::new(progress.of(stream))).await?;
+
+        let io = TokioIo::new(progress.of(stream));
+        let (sender, http) = builder.handshake(io).await?;
         let driver = tokio::spawn(async move {
             // The request in flight receives the connection's error.
             let _ = http.await;
         });
+
         let host = HeaderValue::from_str(&self.address).unwrap_or(HeaderValue::from_static("peer"));
-        self.shake_hands(Transport::Http(Http { sender, driver: driver.abort_handle(), host }), progress, exporter)
-            .await
+        let transport = Transport::Http(Http { sender, driver: driver.abort_handle(), host });
+        self.shake_hands(transport, progress, exporter).await
     }
 
     async fn shake_hands(
@@ -238,42 +288,60 @@ impl Attempt {
         progress: Progress,
         exporter: Option<Exporter>,
     ) -> Result<Connection, PeerError> {
+        // The node and the wire version are placeholders until the peer has been authenticated.
         let mut connection = Connection { transport, node: NodeId(0), wire: 0, progress };
-        (connection.node, connection.wire) = self.prove(&mut connection, exporter).await?;
+        let (node, wire) = self.authenticate(&mut connection, exporter).await?;
+
+        connection.node = node;
+        connection.wire = wire;
         Ok(connection)
     }
 
-    async fn prove(&self, to: &mut Connection, exporter: Option<Exporter>) -> Result<(NodeId, u8), PeerError> {
+    /// Exchanges the hello, the challenge and the proofs. Returns the peer and the agreed wire version.
+    async fn authenticate(&self, to: &mut Connection, exporter: Option<Exporter>) -> Result<(NodeId, u8), PeerError> {
         let identity = self.network.identity();
         let hello = Hello::new(identity, self.purpose, self.expects, self.network.nonce());
-        let (sent, hello_sent) = (hello.encode(), self.steps.begin());
+        let sent = hello.encode();
+
+        let hello_sent_at = self.steps.begin();
         let received = match to.post(ROUTE_HELLO, sent.clone(), MESSAGE_BYTES_MAX).await {
-            // In TLS 1.3, the other node refuses a certificate when this one may have sent its first request already.
+            // In TLS 1.3, the peer's refusal of a certificate can arrive after this node has sent its first request.
             Err(PeerError::Lost(error)) => {
-                return Err(error.source().and_then(TlsFailure::of).map_or(PeerError::Lost(error), PeerError::Tls));
+                return match error.source().and_then(TlsFailure::of) {
+                    Some(failure) => Err(PeerError::Tls(failure)),
+                    None => Err(PeerError::Lost(error)),
+                };
             }
             received => received?,
         };
+
         let refused = |cause| Refused { cause, node: None };
         let challenge = Challenge::decode(&mut received.clone()).map_err(refused)?;
         hello.check(&challenge)?;
 
         let secrets = identity.secrets();
         let transcript = Transcript { hello: &sent, challenge: &received, exporter };
-        let proof_sent = self.steps.begin();
-        let theirs = to.post(ROUTE_PROOF, transcript.proofs(&secrets, End::Connecting), MESSAGE_BYTES_MAX).await?;
+
+        let proof_sent_at = self.steps.begin();
+        let ours = transcript.proofs(&secrets, End::Connecting);
+        let theirs = to.post(ROUTE_PROOF, ours, MESSAGE_BYTES_MAX).await?;
         if transcript.proved(&secrets, End::Accepting, &theirs).is_none() {
             return Err(Refused { cause: Cause::Secret, node: Some(challenge.node) }.into());
         }
-        let round_trip = proof_sent.elapsed().min(proof_sent - hello_sent);
+
+        // The quicker of the two exchanges is the better estimate of the round trip.
+        let round_trip = proof_sent_at.elapsed().min(proof_sent_at - hello_sent_at);
         self.network.health().entry(challenge.node).round_trips.note(round_trip);
         Ok((challenge.node, challenge.wire))
     }
 }
 
-/// Tries `direct`, and after `HEAD_START` also `named`. Only an error of `named` counts: the announced address may be
-/// outdated, and belong to another node or even another cluster.
-async fn first(
+/// Races an attempt at the announced socket address (`direct`) against one through the host name (`named`), which
+/// begins after `HEAD_START`. Returns the first connection.
+///
+/// If both fail, the error is the one from `named`: the announced address may be outdated, and belong to another node
+/// or even another cluster.
+async fn race(
     direct: impl Future<Output = Result<Connection, PeerError>>,
     named: impl Future<Output = Result<Connection, PeerError>>,
 ) -> Result<Connection, PeerError> {
@@ -281,23 +349,26 @@ async fn first(
         sleep(HEAD_START).await;
         named.await
     };
-    let (mut direct, mut named) = (pin!(direct), pin!(named));
-    let (mut is_elsewhere, mut failure) = (false, None);
+    let mut direct = pin!(direct);
+    let mut named = pin!(named);
+
+    let mut has_direct_failed = false;
+    let mut named_error = None;
     loop {
         tokio::select! {
             biased;
-            opened = &mut direct, if !is_elsewhere => match opened {
+            opened = &mut direct, if !has_direct_failed => match opened {
                 Ok(connection) => return Ok(connection),
-                Err(_) => is_elsewhere = true,
+                Err(_) => has_direct_failed = true,
             },
-            opened = &mut named, if failure.is_none() => match opened {
+            opened = &mut named, if named_error.is_none() => match opened {
                 Ok(connection) => return Ok(connection),
-                Err(error) => failure = Some(error),
+                Err(error) => named_error = Some(error),
             },
         }
-        failure = match failure {
-            Some(error) if is_elsewhere => return Err(error),
-            failure => failure,
-        };
+
+        if has_direct_failed && let Some(error) = named_error {
+            return Err(error);
+        }
     }
 }

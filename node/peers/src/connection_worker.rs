@@ -1,4 +1,15 @@
-//! One connection of a traffic class: takes batches from the queue, sends them and delivers the replies.
+//! The task behind one connection: it takes batches from a queue, sends them, and delivers the replies.
+//!
+//! A [`Channel`] is one worker thread's queue for one peer and traffic class. `client.rs` starts [`run`] once for each
+//! of the channel's regular connections, and further connections (`further_connections.rs`) use the same
+//! [`Channel::serve_one`]. A batch goes through these steps:
+//!
+//! 1. It is *sealed*: expired operations are removed, and the header is filled in.
+//! 2. It is sent. While the response is awaited, operations fail one by one at their own deadlines (P1).
+//! 3. The results are delivered. Forwarded writes may still be running, and then their results are requested on the
+//!    same connection until all have arrived (P10).
+//!
+//! A peer's *distance* is its round trip time if it is far away, and otherwise zero.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -25,13 +36,14 @@ use super::{ROUTE_OPS, ROUTE_REST, backoff};
 
 /// How often deadlines are checked while a batch is in flight or a connection is being made.
 pub(super) const TICK: Duration = Duration::from_millis(10);
-/// A batch of reads that takes this long, beside the distance, strains its worker fully. One cold read may have held up the others,
-/// and it would hold up no read of another worker. Writes wait for the same sync in any case.
+/// A batch of reads that takes this long, beyond the distance, counts as full strain on its worker thread, which is a
+/// sign that more threads would help. One read from disk may have held up the rest of the batch, whereas it would not
+/// hold up the reads of another thread. Writes wait for the same sync in any case.
 const READS_HELD_UP: Duration = Duration::from_millis(100);
-/// Maximum size of an answer in bytes.
-const ANSWER_BYTES_MAX: usize = OP_BYTES_MAX + (8 << 20) + BATCH_OPS_MAX * 64;
+/// Maximum size of a response in bytes.
+const RESPONSE_BYTES_MAX: usize = OP_BYTES_MAX + (8 << 20) + BATCH_OPS_MAX * 64;
 
-/// State that all workers of a traffic class share.
+/// One worker thread's queue for one peer and traffic class, with the state that the tasks of its connections share.
 pub(super) struct Channel {
     pub(super) network: Arc<Network>,
     pub(super) node: NodeId,
@@ -42,24 +54,25 @@ pub(super) struct Channel {
     pub(super) slow_writes: SlowWrites,
 }
 
-/// A connection that is counted in the queue as long as it exists.
+/// A connection that its queue counts for as long as it exists.
 pub(super) struct WorkerConnection<'a> {
     connection: Connection,
-    /// When the last answer was read; at first, that of the handshake.
-    last_answer: Instant,
+    /// When the last response was read. At first, that is the handshake's response.
+    last_response_at: Instant,
     /// Whether the connection has carried a batch.
-    used: bool,
+    has_carried_batch: bool,
     queue: &'a ClassQueue,
 }
 
 impl<'a> WorkerConnection<'a> {
     pub(super) fn new(connection: Connection, queue: &'a ClassQueue) -> Self {
         queue.on_connected();
-        Self { connection, last_answer: Instant::now(), used: false, queue }
+        Self { connection, last_response_at: Instant::now(), has_carried_batch: false, queue }
     }
 
+    /// Whether the connection is open, and has been idle for less than `idle_max`.
     pub(super) fn is_fresh(&self, idle_max: Duration) -> bool {
-        !self.connection.is_closed() && self.last_answer.elapsed() < idle_max
+        !self.connection.is_closed() && self.last_response_at.elapsed() < idle_max
     }
 }
 
@@ -79,13 +92,15 @@ pub(super) enum CloseReason {
     Unwanted(PeerError),
 }
 
-/// Runs the worker until its task is aborted.
+/// Serves the queue with one regular connection, which is opened when there is work. Runs until the task is aborted.
 pub(super) async fn run(channel: Arc<Channel>) {
     let queue = &channel.queue;
     let mut connection: Option<WorkerConnection<'_>> = None;
+
     loop {
         queue.wait().await;
-        if connection.as_ref().is_none_or(|counted| counted.connection.is_closed()) {
+
+        if connection.as_ref().is_none_or(|open| open.connection.is_closed()) {
             connection = None;
             match channel.connect().await {
                 Ok(opened) => {
@@ -95,8 +110,9 @@ pub(super) async fn run(channel: Arc<Channel>) {
                 Err(error) => channel.back_off(&error).await,
             }
         }
-        let Some(counted) = &mut connection else { continue };
-        if let Err(reason) = channel.serve_one(counted).await {
+
+        let Some(open) = &mut connection else { continue };
+        if let Err(reason) = channel.serve_one(open).await {
             connection = None;
             match reason {
                 CloseReason::Stale => {}
@@ -108,87 +124,120 @@ pub(super) async fn run(channel: Arc<Channel>) {
 }
 
 impl Channel {
+    /// Pauses after a failure. If no connection is left, the queue refuses operations during the pause.
     async fn back_off(&self, error: &PeerError) {
         tracing::debug!(peer = %self.node, lane = %self.class, "no connection: {error}");
         self.stats.connect_failed(self.class);
+
         let options = self.network.options();
         let pause =
             |failures| backoff::pause(options.backoff_min, options.backoff_max, failures, self.network.random());
+
         if self.queue.has_connection() {
-            // Another worker has a connection. It sends the queued operations, or finds that the connection is gone.
+            // Another task has a connection. It sends the queued operations, or finds that the connection is gone.
             self.queue.wake_another();
             sleep(pause(1)).await;
         } else {
-            self.queue.refuse_until(Instant::now() + pause(self.queue.count_failure()));
+            let now = Instant::now();
+            let failures = self.queue.count_failure();
+            self.queue.refuse_until(now + pause(failures));
         }
     }
 
-    /// Sends the oldest batch.
+    /// Sends the oldest batch, and delivers all of its results. After an error, the caller must close the connection.
     pub(super) async fn serve_one(&self, connection: &mut WorkerConnection<'_>) -> Result<(), CloseReason> {
         self.wait_for_departure().await;
         let Some(batch) = self.queue.take() else { return Ok(()) };
+
         let sender =
             SenderState { epoch: self.network.identity().epoch(), disk: self.network.disk_state_for(self.node) };
-        let (wire, now) = (connection.connection.wire, Instant::now());
-        let flight = self.flights.begin(batch.frames_bytes(), now);
-        let (mut sealed, late) = batch.seal(wire, sender, connection.last_answer, now);
+        let wire = connection.connection.wire;
+        let sent_at = Instant::now();
+        let flight = self.flights.begin(batch.frames_bytes(), sent_at);
+
+        let (mut sealed, late) = batch.seal(wire, sender, connection.last_response_at, sent_at);
         self.queue.fail(late, ReplicaError::NotSent);
         if sealed.ops.is_empty() {
             return Ok(());
         }
 
-        let answer =
+        let response =
             self.exchange(&mut connection.connection, ROUTE_OPS, &sealed.bytes, &mut sealed.ops, &flight).await;
-        // Behind a later batch, its replies would come out of order (P7).
-        let may_be_resent = connection.used && (flight.is_last() || !self.keeps_order());
-        if matches!(answer, Err(PeerError::NotSent)) && may_be_resent {
+
+        // If the peer closed the connection while it was idle, the batch goes back into the queue. That is not possible
+        // once a later batch has left, in a class whose replies must arrive in order (P7).
+        let may_be_resent = connection.has_carried_batch && (flight.is_last() || !self.keeps_order());
+        if matches!(response, Err(PeerError::NotSent)) && may_be_resent {
             self.queue.restore(sealed.unseal());
             return Err(CloseReason::Stale);
         }
 
-        connection.used = true;
-        connection.last_answer = Instant::now();
-        let took = connection.last_answer - now;
-        if answer.is_ok() {
+        connection.has_carried_batch = true;
+        connection.last_response_at = Instant::now();
+
+        let took = connection.last_response_at - sent_at;
+        if response.is_ok() {
             self.stats.note_pace(self.class, took);
         }
-        if self.class == TrafficClass::Read {
-            let waited = took.saturating_sub(self.stats.distance());
-            workers::note_strain(waited.div_duration_f64(READS_HELD_UP));
-        }
-        self.adapt_window(sealed.bytes.len(), now, took);
+        self.note_read_strain(took);
+        self.adapt_window(sealed.bytes.len(), sent_at, took);
         self.stats.sent(self.class, sealed.ops.len(), sealed.bytes.len());
 
-        let mut running = self.deliver(wire, sealed.ops, sealed.since, answer)?;
+        let mut running = self.deliver(wire, sealed.ops, sealed.since, response)?;
         while !running.is_empty() {
             let rest =
                 self.exchange(&mut connection.connection, ROUTE_REST, &Bytes::new(), &mut running, &flight).await;
-            connection.last_answer = Instant::now();
+            connection.last_response_at = Instant::now();
 
-            // The operations have begun, so no error may pass for `NotSent` (P2).
+            // The peer has begun these operations, so no error may be reported as `NotSent` (P2).
             let rest = rest.map_err(|_| PeerError::TimedOut);
             running = self.deliver(wire, running, sealed.since, rest)?;
         }
         Ok(())
     }
 
-    /// A slow disk delays a batch too. So the link is blamed only if gossip is late as well, or if the batch is overdue.
-    fn adapt_window(&self, bytes: usize, left_at: Instant, took: Duration) {
-        let (distance, options) = (self.stats.distance(), self.queue.options());
-        let is_crowded = || took >= distance + DELAY_MIN && !self.stats.round_trips.delay().is_zero();
-        if !distance.is_zero() && (is_crowded() || took > options.suspect_after + distance * OVERDUE_TRIPS) {
-            self.queue.with_window(|window| window.narrow(left_at, self.flights.bytes() / options.connections));
+    fn note_read_strain(&self, took: Duration) {
+        if self.class == TrafficClass::Read {
+            let waited = took.saturating_sub(self.stats.distance());
+            workers::note_strain(waited.div_duration_f64(READS_HELD_UP));
+        }
+    }
+
+    /// Shrinks later batches if this one has met a congested link, and otherwise lets them grow.
+    fn adapt_window(&self, bytes: usize, sent_at: Instant, took: Duration) {
+        if self.is_link_congested(took) {
+            let connections = self.queue.options().connections;
+            self.queue.with_window(|window| window.narrow(sent_at, self.flights.bytes() / connections));
         } else {
             self.queue.with_window(|window| window.widen(bytes));
         }
     }
 
-    /// A write sends a second round while the first one is in flight, and tells the replies apart by their order (P7).
+    /// Whether the time that a batch took shows that the link to a far peer is congested.
+    fn is_link_congested(&self, took: Duration) -> bool {
+        let distance = self.stats.distance();
+        if distance.is_zero() {
+            return false;
+        }
+
+        // A slow disk delays a batch too. So the link is blamed only if gossip is also late, or the batch is overdue.
+        let is_delayed = took >= distance + DELAY_MIN;
+        if is_delayed && !self.stats.round_trips.delay().is_zero() {
+            return true;
+        }
+
+        let overdue_after = self.queue.options().suspect_after + distance * OVERDUE_TRIPS;
+        took > overdue_after
+    }
+
+    /// Whether replies must be delivered in the order in which their operations were sent (P7). A write can send a
+    /// second round to a replica while the first one is in flight, and tells the two replies apart by their order.
     fn keeps_order(&self) -> bool {
         self.queue.options().connections == 1
     }
 
-    /// Waits for the answer, and for its turn. Operations whose deadline passes before are answered `TimedOut`.
+    /// Sends one request and waits for the response. In a class that keeps order, it also waits until all earlier
+    /// batches have ended. Operations whose deadline passes in the meantime fail with `TimedOut`.
     async fn exchange(
         &self,
         connection: &mut Connection,
@@ -197,33 +246,42 @@ impl Channel {
         ops: &mut [Op],
         flight: &Flight<'_>,
     ) -> Result<Bytes, PeerError> {
+        // While this exists, the peer's statistics show how long it has kept a batch waiting.
         let mut waiting = InFlightBatch::new(&self.stats, self.class);
-        let (sent, progress, is_answered) = (Instant::now(), connection.progress.clone(), AtomicBool::new(false));
-        let mut answer = pin!(async {
-            let answer = connection.post(route, body.clone(), ANSWER_BYTES_MAX).await?;
-            is_answered.store(true, Relaxed);
+        let sent_at = Instant::now();
+        let progress = connection.progress.clone();
+
+        let has_response = AtomicBool::new(false);
+        let mut response = pin!(async {
+            let response = connection.post(route, body.clone(), RESPONSE_BYTES_MAX).await?;
+            has_response.store(true, Relaxed);
+
             if self.keeps_order() {
-                flight.turn().await;
+                flight.wait_for_earlier().await;
             }
-            Ok(answer)
+            Ok(response)
         });
+
         loop {
-            let first = ops.iter().filter(|op| op.reply.is_some()).map(|op| op.deadline).min();
-            let tick = Instant::now() + TICK;
+            let check_at = next_check(ops);
             tokio::select! {
                 biased;
-                answer = &mut answer => return answer,
-                () = sleep_until(first.map_or(tick, |first| first.min(tick))) => {}
+                response = &mut response => return response,
+                () = sleep_until(check_at) => {}
             }
+
             let now = Instant::now();
             let silence_max = self.queue.options().batch_timeout + self.stats.round_trips.allowance();
-            let silence = now.saturating_duration_since(progress.last().max(sent));
-            let is_excused = || silence < self.network.excused(self.node, self.class);
-            if silence >= silence_max && !is_answered.load(Relaxed) && !is_excused() {
+            let silence = now.saturating_duration_since(progress.last().max(sent_at));
+
+            // The connection is also silent while its response waits for earlier batches, which is no failure. Nor is
+            // a silence that the slowness of all other nodes explains.
+            let is_overdue = silence >= silence_max && !has_response.load(Relaxed);
+            if is_overdue && silence >= self.network.excused(self.node, self.class) {
                 return Err(PeerError::TimedOut);
             }
 
-            // No client waits for hints, so a peer is not late with them while they arrive.
+            // No client waits for hints, so the peer's waiting time starts again for as long as their bytes move.
             if self.class == TrafficClass::Hint && silence <= 2 * TICK {
                 waiting = InFlightBatch::new(&self.stats, self.class);
             }
@@ -236,17 +294,18 @@ impl Channel {
         }
     }
 
-    /// Hands an answer to the operations, which were queued from `since` on. Returns those that still run (P10).
+    /// Hands each operation its result. Returns the operations that are still running at the peer (P10). `since` is
+    /// when the first operation of the batch was queued.
     fn deliver(
         &self,
         wire: u8,
         ops: Vec<Op>,
         since: Instant,
-        answer: Result<Bytes, PeerError>,
+        response: Result<Bytes, PeerError>,
     ) -> Result<Vec<Op>, CloseReason> {
-        let received = match answer {
+        let received = match response {
             Ok(received) => received,
-            // All these errors occur before an operation is begun.
+            // All these errors occur before the peer begins any operation.
             Err(error @ (PeerError::Refused(_) | PeerError::Status(400..=499) | PeerError::NotSent)) => {
                 self.fail_batch(ops, ReplicaError::NotSent);
                 return Err(CloseReason::Unwanted(error));
@@ -259,10 +318,11 @@ impl Channel {
         };
 
         let bytes = received.len();
-        let Some(results) = self.accept(wire, received, ops.len()) else {
+        let Some(results) = self.usable_results(wire, received, ops.len()) else {
             self.fail_batch(ops, ReplicaError::Lost);
             return Err(CloseReason::Broken);
         };
+
         let took = since.elapsed();
         self.stats.answered(self.class, results.iter().flatten().count(), bytes, took);
         if results.iter().flatten().any(Result::is_ok) {
@@ -274,9 +334,9 @@ impl Channel {
             match result {
                 None => running.push(op),
                 Some(Err(error)) => self.queue.fail(op.reply, error),
-                Some(Ok(answer)) => {
+                Some(Ok(value)) => {
                     if let Some(reply) = op.reply {
-                        reply.send(Ok(answer));
+                        reply.send(Ok(value));
                     }
                 }
             }
@@ -284,8 +344,8 @@ impl Channel {
         Ok(running)
     }
 
-    /// Returns the results in an answer, unless they must not be used.
-    fn accept(&self, wire: u8, received: Bytes, ops: usize) -> Option<Vec<Option<OpResult>>> {
+    /// Decodes the response to a batch of `ops` operations. Returns `None` if its results must not be used.
+    fn usable_results(&self, wire: u8, received: Bytes, ops: usize) -> Option<Vec<Option<OpResult>>> {
         let (disk, results) = match batch::decode_replies(wire, received, ops) {
             Ok(decoded) => decoded,
             Err(error) => {
@@ -294,12 +354,27 @@ impl Channel {
             }
         };
 
-        // If the local disk is an older copy, its reads must not be combined with these replies.
-        self.network.on_disk_state(self.node, &disk).then_some(results)
+        // The peer's report can show that this node's disk is an older copy. Reads from that disk must not be combined
+        // with these replies.
+        if !self.network.on_disk_state(self.node, &disk) {
+            return None;
+        }
+        Some(results)
     }
 
     fn fail_batch(&self, ops: Vec<Op>, error: ReplicaError) {
         self.stats.failed();
         self.queue.fail(ops.into_iter().filter_map(|op| op.reply), error);
+    }
+}
+
+/// When to check deadlines next: after a tick, or sooner if an operation that still awaits its result expires first.
+fn next_check(ops: &[Op]) -> Instant {
+    let first_deadline = ops.iter().filter(|op| op.reply.is_some()).map(|op| op.deadline).min();
+    let tick = Instant::now() + TICK;
+
+    match first_deadline {
+        Some(deadline) => deadline.min(tick),
+        None => tick,
     }
 }

@@ -1,11 +1,16 @@
-//! Further connections, for operations that would otherwise wait for the batches in flight. There are two reasons:
+//! Further connections: temporary ones that a queue opens beyond the regular connections of its traffic class.
 //!
-//! - Each batch takes long, because the peer is far or its disk is slow. An operation would wait for one such trip before it takes
-//!   its own.
-//! - Forwarded writes that cannot reach their quorum hold their connections until they time out. Writes to other keys would
-//!   time out behind them.
+//! A connection carries one batch at a time, so new operations wait while all connections are busy. That wait is too
+//! long in two cases:
 //!
-//! They only save time, so one that cannot be opened says nothing about the peer. The usual connections find that out.
+//! - Each batch makes a *long trip*, because the peer is far away or its disk is slow. An operation would wait for one
+//!   such trip before it makes its own.
+//! - Forwarded writes are *stuck*: they cannot reach their quorum, and hold their connections until they time out.
+//!   Writes to other keys would time out behind them.
+//!
+//! After it has queued an operation, `client.rs` asks [`Channel::further_connections_wanted`], and starts [`run`] for
+//! each new connection. Further connections only save time, so a failure to open one is not held against the peer. The
+//! regular connections find out whether the peer is reachable.
 
 mod slow_writes;
 
@@ -23,15 +28,18 @@ use super::traffic_class::TrafficClass;
 use slow_writes::OwnSyncs;
 pub(super) use slow_writes::SlowWrites;
 
-/// Maximum number of further connections of one queue whose batches take long. As many batches leave during one trip.
+/// Maximum number of further connections of one queue whose batches make long trips. It is also the number of batches
+/// that leave during one trip.
 const PER_QUEUE_MAX: usize = 8;
 /// Maximum number of further connections of one queue whose forwarded writes are stuck.
 const WHILE_STUCK_MAX: usize = 64;
 /// Maximum number of further connections of a node: a quarter of what a peer port accepts.
 const PER_NODE_MAX: usize = 1_024;
-/// Maximum number of them that are being opened: an eighth of the handshakes that a peer port allows.
+/// Maximum number of further connections that a node is opening at once: an eighth of the handshakes that a peer port
+/// allows.
 const OPENING_MAX: usize = 16;
-/// How often a worker looks for far peers without a connection, and an idle connection checks whether it is still of use.
+/// How often a worker looks for far peers without a connection, and how often an idle further connection checks whether
+/// it is still needed.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The further connections that a node may still open.
@@ -54,9 +62,14 @@ pub(super) async fn run(channel: Arc<Channel>) {
     {
         channel.stats.connected(channel.class);
         channel.serve_while_useful(WorkerConnection::new(opened, &channel.queue)).await;
-        return channel.queue.wake_another();
+
+        // This task may have been woken for a batch that it will not send.
+        channel.queue.wake_another();
+        return;
     }
-    // The task keeps its place, so that the next operation does not begin the next attempt.
+
+    // While it sleeps, this task counts as one of the queue's further connections. That keeps the next operation from
+    // starting another attempt at once.
     sleep(channel.network.options().backoff_max).await;
 }
 
@@ -71,21 +84,28 @@ impl Channel {
             return 0;
         };
 
-        let are_all_busy = self.flights.count() >= self.queue.connections().max(self.queue.options().connections);
+        let in_flight = self.flights.count();
+        let connections = self.queue.connections().max(self.queue.options().connections);
+        let are_all_busy = in_flight >= connections;
         if are_all_busy { wanted } else { 0 }
     }
 
-    /// The time that a batch takes because of the peer's distance or its slow disk. Zero for a peer that is near and quick.
+    /// The time that a batch takes because of the peer's distance or its slow disk. Zero for a near and quick peer.
     fn long_trip(&self) -> Duration {
         self.stats.distance().max(self.slow_writes.time())
     }
 
-    /// Takes the time of a batch that has got a reply. Others do not count, because more connections would not help with a disk
-    /// that hangs.
+    /// Records how long a batch took, to detect a slow disk at the peer. Only batches with a successful reply count,
+    /// because more connections would not help with a disk that hangs.
     pub(super) fn note_write_time(&self, took: Duration) {
-        if self.class == TrafficClass::Write && !mutant("queues writes behind a slow sync") {
-            self.slow_writes.note(took, Instant::now(), || self.stats.answered_write_time(), || self.own_syncs());
+        if self.class != TrafficClass::Write {
+            return;
         }
+        if mutant("queues writes behind a slow sync") {
+            return;
+        }
+
+        self.slow_writes.note(took, Instant::now(), || self.stats.answered_write_time(), || self.own_syncs());
     }
 
     fn own_syncs(&self) -> OwnSyncs {
@@ -95,36 +115,53 @@ impl Channel {
     }
 
     fn has_stuck_forwards(&self) -> bool {
-        let patience = self.queue.options().suspect_after;
+        if !self.class.is_forward() {
+            return false;
+        }
 
-        // A peer that is merely far or congested would only get more load.
-        self.class.is_forward()
-            && self.stats.distance().is_zero()
-            && self.flights.oldest().is_some_and(|sent| sent.elapsed() >= patience)
+        // A peer that is merely far away or congested would only get more load.
+        if !self.stats.distance().is_zero() {
+            return false;
+        }
+
+        let patience = self.queue.options().suspect_after;
+        self.flights.oldest().is_some_and(|sent_at| sent_at.elapsed() >= patience)
     }
 
+    /// Opens a further connection. `None` if the attempt fails, or stalls while the peer is otherwise active.
     async fn open_further(&self) -> Option<Connection> {
         let permit = self.network.further_connections.openings.acquire().await;
         let Opening { steps, mut result } = self.open().ok()?;
         let mut opened = until(|| steps.due(), result.as_mut()).await;
-        // A late handshake continues (P9), but must not hold up those with other peers.
+
+        // A handshake that has missed its limit continues (P9), but must not hold up handshakes with other peers.
         drop(permit);
-        while opened.is_none() && !steps.seems_lost(&self.stats, 2 * self.network.options().connect_timeout) {
+
+        let lost_after = 2 * self.network.options().connect_timeout;
+        while opened.is_none() && !steps.seems_lost(&self.stats, lost_after) {
             opened = timeout(CHECK_INTERVAL, &mut result).await.ok();
         }
         opened?.ok()
     }
 
+    /// Sends batches until the connection fails, has been idle for too long, or is no longer needed.
     async fn serve_while_useful(&self, mut connection: WorkerConnection<'_>) {
-        // If the peer closed the connection, a batch could be on its way and get lost.
+        // This side closes an idle connection before the peer would. Otherwise a batch could be on its way just as the
+        // peer closes it, and be lost.
         let idle_max = self.network.options().server.idle_timeout * 7 / 8;
+
         loop {
             let has_work = timeout(CHECK_INTERVAL, self.queue.wait()).await.is_ok();
+
             let is_needed = !self.long_trip().is_zero() || self.has_stuck_forwards();
             if !connection.is_fresh(idle_max) || self.queue.is_broken() || !is_needed {
                 return;
             }
-            match if has_work { self.serve_one(&mut connection).await } else { Ok(()) } {
+            if !has_work {
+                continue;
+            }
+
+            match self.serve_one(&mut connection).await {
                 Ok(()) => {}
                 Err(CloseReason::Stale) => return,
                 Err(CloseReason::Broken | CloseReason::Unwanted(_)) => return self.queue.mark_broken(),
@@ -132,22 +169,38 @@ impl Channel {
         }
     }
 
-    /// Spreads the batches over a long trip. Otherwise the first operations of a burst would each take a
-    /// connection, and the others would wait as before. No more bytes are in flight than to a near peer, and fewer on a crowded link.
+    /// Waits until the next batch may leave. Returns at once unless batches make long trips.
     pub(super) async fn wait_for_departure(&self) {
-        let (gap, options) = (self.long_trip() / PER_QUEUE_MAX as u32, self.queue.options());
-        while !gap.is_zero()
-            && let Some((newest, bytes)) = self.flights.newest().zip(self.queue.next_bytes())
-        {
-            if Instant::now() < newest + gap {
-                sleep_until(newest + gap).await;
-            } else if self.flights.count() >= options.connections
-                && self.flights.bytes() + bytes > options.connections * self.queue.with_window(|window| window.bytes())
-            {
+        let gap = self.long_trip() / PER_QUEUE_MAX as u32;
+        if gap.is_zero() {
+            return;
+        }
+
+        while let Some((newest_sent_at, next_bytes)) = self.flights.newest().zip(self.queue.next_bytes()) {
+            let earliest = newest_sent_at + gap;
+
+            if Instant::now() < earliest {
+                // Batches are spread evenly over a trip. Otherwise the first operations of a burst would each take a
+                // connection, and the others would wait for a whole trip after all.
+                sleep_until(earliest).await;
+            } else if self.would_exceed_window(next_bytes) {
                 sleep(TICK).await;
             } else {
                 return;
             }
         }
+    }
+
+    /// Whether a batch of this size would put more bytes in flight than the regular connections alone may have. So
+    /// further connections carry no more bytes to a far peer than a near one gets, and fewer on a congested link.
+    fn would_exceed_window(&self, next_bytes: usize) -> bool {
+        let regular_connections = self.queue.options().connections;
+        if self.flights.count() < regular_connections {
+            return false;
+        }
+
+        let bytes_in_flight = self.flights.bytes() + next_bytes;
+        let window_bytes = self.queue.with_window(|window| window.bytes());
+        bytes_in_flight > regular_connections * window_bytes
     }
 }

@@ -1,4 +1,7 @@
-//! When bytes have last moved on a connection. Time limits count from then, so a large message may take long on a slow link.
+//! Records when bytes last moved on a connection.
+//!
+//! Both ends wrap their stream with [`Progress::of`], and count time limits from the last read or write. So a large
+//! message may take long on a slow link without being mistaken for a connection that hangs (P8).
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -23,15 +26,15 @@ impl Progress {
     }
 
     /// Returns a stream whose reads and writes count as progress.
-    pub(super) fn of<S>(&self, stream: S) -> Watched<S> {
-        Watched { stream, progress: self.clone() }
+    pub(super) fn of<S>(&self, stream: S) -> WatchedStream<S> {
+        WatchedStream { stream, progress: self.clone() }
     }
 
     pub(super) fn note_now(&self) {
         *self.0.lock() = Instant::now();
     }
 
-    fn note<T>(&self, polled: Poll<T>) -> Poll<T> {
+    fn note_if_ready<T>(&self, polled: Poll<T>) -> Poll<T> {
         if polled.is_ready() {
             self.note_now();
         }
@@ -39,22 +42,23 @@ impl Progress {
     }
 }
 
-pub(super) struct Watched<S> {
+/// A stream that updates a [`Progress`] whenever a read or a write completes.
+pub(super) struct WatchedStream<S> {
     stream: S,
     progress: Progress,
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for WatchedStream<S> {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let Self { stream, progress } = self.get_mut();
-        progress.note(Pin::new(stream).poll_read(context, buffer))
+        progress.note_if_ready(Pin::new(stream).poll_read(context, buffer))
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for WatchedStream<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let Self { stream, progress } = self.get_mut();
-        progress.note(Pin::new(stream).poll_write(context, bytes))
+        progress.note_if_ready(Pin::new(stream).poll_write(context, bytes))
     }
 
     fn poll_write_vectored(
@@ -63,7 +67,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let Self { stream, progress } = self.get_mut();
-        progress.note(Pin::new(stream).poll_write_vectored(context, parts))
+        progress.note_if_ready(Pin::new(stream).poll_write_vectored(context, parts))
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -1,4 +1,12 @@
-//! How a traffic class gets a connection, and what becomes of its queued operations meanwhile.
+//! Opens a regular connection of a channel (the queue of one traffic class to one peer), and decides how long queued
+//! operations wait for it. The channel's task calls [`Channel::connect`] when it has work but no connection.
+//!
+//! While the attempt runs, this file watches for two conditions:
+//! - The handshake is *late*: the peer has accepted the TCP connection, but a step has missed its time limit. Queued
+//!   operations stop waiting, but the handshake continues, because a new one would only add to the peer's load (P9).
+//! - The attempt *seems lost*: it makes no progress, although the peer is active on other connections. It is replaced,
+//!   because the operating system retransmits its packets at growing intervals. Each replacement gets twice the time,
+//!   so one of them succeeds if the peer is merely slow.
 
 use tokio::time::{Instant, timeout};
 
@@ -9,44 +17,57 @@ use super::error::PeerError;
 use super::handshake::Purpose;
 use super::stats::InFlightBatch;
 
-/// How many times `reconnect_patience` a step may take at first, if the peer seems alive.
+/// A step of the first attempt seems lost after this multiple of the time that operations wait for a connection.
 const SLOW_CONNECT_FACTOR: u32 = 3;
 
 impl Channel {
-    /// Opens a connection. Queued operations expire at their deadlines. After a failure they wait only for `reconnect_patience`,
-    /// unless the peer has shown signs of life since.
-    ///
-    /// An attempt that seems lost is replaced, because the system retransmits its packets at growing intervals. Each replacement
-    /// gets twice the time, so one of them succeeds if the peer is merely slow (P9).
+    /// Opens a connection. Meanwhile, queued operations expire at their deadlines. After a failure they wait only for
+    /// `reconnect_patience`, unless the peer has shown signs of life since.
     pub(super) async fn connect(&self) -> Result<Connection, PeerError> {
         let mut opening = self.open()?;
+
         let distance = self.stats.distance();
         if !distance.is_zero() && self.queue.has_connection() {
-            // An open connection may be idle.
+            // A handshake with a far peer takes long, and an open connection may be idle.
             self.queue.wake_another();
         }
+
         let patience = self.network.options().reconnect_patience + CONNECT_TRIPS * distance;
         let mut has_failed = self.queue.is_broken();
-        // `None` once a handshake was late.
-        let mut awaited = Some(InFlightBatch::new(&self.stats, self.class));
+
+        // The peer's statistics count the handshake as a batch that awaits its response, until the handshake is late.
+        let mut in_flight = Some(InFlightBatch::new(&self.stats, self.class));
+
         let mut lost_after = patience * SLOW_CONNECT_FACTOR;
+
+        // After a failure, operations are refused from the first of these times if the peer is silent, and from the
+        // second even if it shows signs of life.
         let mut refuse_from = Instant::now() + patience;
         let refuse_alive_from = refuse_from + lost_after;
         let began = self.stats.now();
+
         loop {
             if let Ok(opened) = timeout(TICK, &mut opening.result).await {
                 return opened;
             }
+
             let now = Instant::now();
             self.queue.expire(now);
-            if awaited.take_if(|_| opening.steps.is_late()).is_some() {
+
+            if in_flight.is_some() && opening.steps.is_late() {
+                in_flight = None;
                 self.on_late_handshake();
                 has_failed = true;
             }
-            awaited.iter().for_each(InFlightBatch::refresh);
-            if !has_failed || now < refuse_from || self.queue.has_connection() {
+            if let Some(in_flight) = &in_flight {
+                in_flight.refresh();
+            }
+
+            let may_keep_waiting = !has_failed || now < refuse_from || self.queue.has_connection();
+            if may_keep_waiting {
                 continue;
             }
+
             if opening.steps.seems_lost(&self.stats, lost_after) {
                 opening = self.open()?;
                 lost_after *= 2;
@@ -57,16 +78,18 @@ impl Channel {
         }
     }
 
+    /// Begins an attempt to connect to the peer's advertised address.
     pub(super) fn open(&self) -> Result<Opening, PeerError> {
         let address = self.network.addresses().get(self.node).ok_or(PeerError::NoAddress(self.node))?;
         let steps = Steps::new(&self.network, Some(self.node), self.network.options().connect_timeout);
         Ok(Opening::new(&self.network, &address, Purpose::Operations, Some(self.node), steps))
     }
 
-    /// For requests, a late handshake is a failed one: they turn to other replicas.
+    /// Treats a late handshake as a failure, so that requests turn to other replicas.
     fn on_late_handshake(&self) {
         tracing::debug!(peer = %self.node, lane = %self.class, "the handshake is late");
         self.stats.failed();
+
         if self.queue.has_connection() {
             self.queue.wake_another();
         } else {
@@ -74,6 +97,7 @@ impl Channel {
         }
     }
 
+    /// Fails the queued operations, and refuses new ones for a while.
     fn refuse_operations(&self) {
         self.queue.refuse_until(Instant::now() + self.network.options().connect_timeout);
     }

@@ -1,8 +1,10 @@
-//! A connection that is being opened, and its time limits.
+//! A connection that is being opened ([`Opening`]), and the time limits of its steps ([`Steps`]).
 //!
-//! Until the peer's system has accepted the connection, an attempt has cost the peer nothing, and a new one finds a repaired link
-//! soonest. From then on, a new attempt would only wait behind this one. So a handshake that misses its limit is *late*: nothing
-//! waits for it any longer, but it continues (P9).
+//! What a missed limit means depends on whether the peer's operating system has accepted the TCP connection:
+//! - Before that, the attempt has cost the peer nothing, and a new attempt finds a repaired link soonest. So the
+//!   attempt ends.
+//! - After that, a new attempt would only wait behind this one, and add to the peer's load. So the handshake is *late*:
+//!   requests stop waiting for it, but it continues, and later requests can use the connection (P9).
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -25,20 +27,24 @@ pub(crate) const CONNECT_TRIPS: u32 = 4;
 
 /// The progress of an attempt. Its steps are the name lookup with TCP, TLS, hello and proof.
 pub(crate) struct Steps {
+    /// The time allowed for each step.
     limit: Duration,
-    /// The delay of gossip before the attempt. A later one may only tell how long the link was cut.
+    /// How much longer than usual gossip with this peer took before the attempt. A later measurement may only show how
+    /// long the link was cut.
     delay: Duration,
+    /// When the current step began.
     began: Mutex<Instant>,
-    /// The sockets that are connected. There can be one for the announced address, and one for the host name.
+    /// The number of connected sockets. There can be one for the announced address, and one for the host name.
     accepted: AtomicU8,
 }
 
 impl Steps {
-    /// Each step is due within `limit`, so the distance need not be known. A crowded link adds to that.
+    /// Each step gets `limit` anew, so the round trip to the peer need not be known. A congested link raises the limit.
     pub(crate) fn new(network: &Network, peer: Option<NodeId>, limit: Duration) -> Arc<Self> {
-        let delay = peer.and_then(|node| network.health().get(node)).map(|peer| peer.round_trips.delay());
-        let delay = delay.unwrap_or_default();
+        let stats = peer.and_then(|node| network.health().get(node));
+        let delay = stats.map(|stats| stats.round_trips.delay()).unwrap_or_default();
         let limit = limit + 2 * delay;
+
         Arc::new(Self { limit, delay, began: Mutex::new(Instant::now()), accepted: AtomicU8::new(0) })
     }
 
@@ -49,11 +55,12 @@ impl Steps {
         now
     }
 
+    /// Notes that the peer's operating system has accepted a TCP connection.
     pub(super) fn on_accepted(&self) {
         self.accepted.fetch_add(1, Relaxed);
     }
 
-    /// Notes that the handshake on an accepted socket has failed. Another address gets a full step.
+    /// Notes that the handshake on an accepted socket has failed. Another address then gets the full time of a step.
     pub(super) fn on_closed(&self) {
         self.accepted.fetch_sub(1, Relaxed);
         self.begin();
@@ -63,6 +70,7 @@ impl Steps {
         self.accepted.load(Relaxed) > 0
     }
 
+    /// Whether the peer has accepted the connection, but the current step has missed its limit.
     pub(crate) fn is_late(&self) -> bool {
         self.is_accepted() && Instant::now() >= self.due()
     }
@@ -71,6 +79,7 @@ impl Steps {
     pub(crate) fn seems_lost(&self, peer: &PeerStats, limit: Duration) -> bool {
         // A busy peer delays a handshake as it delays gossip, but its system accepts a connection at once.
         let limit = if self.is_accepted() { limit + CONNECT_TRIPS * self.delay } else { limit };
+
         let silence = self.began.lock().elapsed();
         silence >= limit && peer.was_alive_since(peer.now().saturating_sub(silence))
     }
@@ -80,14 +89,17 @@ impl Steps {
         *self.began.lock() + self.limit
     }
 
+    /// When the attempt ends, unless a new step begins first. A late handshake gets more time.
     fn give_up_at(&self) -> Instant {
-        *self.began.lock() + if self.is_accepted() { self.limit.max(LATE_MAX) } else { self.limit }
+        let limit = if self.is_accepted() { self.limit.max(LATE_MAX) } else { self.limit };
+        *self.began.lock() + limit
     }
 }
 
 /// An attempt to connect. Dropping it closes its socket.
 pub(crate) struct Opening {
     pub(crate) steps: Arc<Steps>,
+    /// The attempt makes progress only while this future is polled.
     pub(crate) result: Pin<Box<dyn Future<Output = Result<Connection, PeerError>> + Send>>,
 }
 
@@ -102,6 +114,7 @@ impl Opening {
         steps.begin();
         let attempt =
             Attempt { network: network.clone(), address: address.into(), purpose, expects, steps: steps.clone() };
+
         let result = Box::pin(async move {
             let opened = until(|| attempt.steps.give_up_at(), pin!(attempt.run())).await;
             opened.unwrap_or(Err(PeerError::HandshakeTimedOut))
@@ -110,7 +123,8 @@ impl Opening {
     }
 }
 
-/// Waits for the work until a deadline that moves with its progress. `None` if the deadline has passed.
+/// Waits for `work` until a deadline that can move. `deadline` is evaluated again whenever the time that it last
+/// returned is reached. Returns `None` if the deadline has passed.
 pub(crate) async fn until<F: Future + ?Sized>(
     deadline: impl Fn() -> Instant,
     mut work: Pin<&mut F>,
@@ -119,6 +133,7 @@ pub(crate) async fn until<F: Future + ?Sized>(
         match timeout_at(deadline(), &mut work).await {
             Ok(output) => return Some(output),
             Err(_) if Instant::now() >= deadline() => return None,
+            // The deadline has moved in the meantime.
             Err(_) => {}
         }
     }

@@ -1,7 +1,12 @@
 //! Decides whether a peer's disk is so slow that several batches of writes should be in flight.
 //!
-//! With one batch in flight, a write waits for the batch before it, and then for the sync in progress and its own. That takes about
-//! three syncs, instead of one and a half. But smaller batches cost more CPU, so they must not follow from a lack of CPU.
+//! With one batch in flight, a write waits for the batch before it, then for the sync in progress, and then for its own
+//! sync. That takes about three syncs, instead of one and a half. But more batches in flight are smaller and cost more
+//! CPU, so batches that are slow for lack of CPU must not count.
+//!
+//! A queue of writes reports the time of each batch to [`SlowWrites`], which recognises two cases:
+//! - A batch is very slow, whatever the cause.
+//! - Even the quickest batch of a period was slow, and this node's own syncs are not quick either.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -9,22 +14,24 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Batches that take this long count at once, whatever the cause. Waiting for them would make writes time out.
+/// Batches that take this long count as slow at once, whatever the cause. Waiting behind them would make writes time
+/// out.
 const VERY_SLOW: Duration = Duration::from_millis(100);
-/// Shorter times count only if not even the quickest batch of a period took less than this, and neither did this node's own syncs.
-/// If the CPU is the limit, every batch takes a few milliseconds too, but the syncs stay quick.
+/// A sync that takes this long is slow. If the CPU is the limit, every batch takes a few milliseconds too, but this
+/// node's own syncs stay quick, which tells the two cases apart.
 const SLOW_SYNC: Duration = Duration::from_millis(3);
+/// The quickest batch in a period of this length is the estimate of the peer's sync time.
 const PERIOD: Duration = Duration::from_millis(500);
 
 /// The time of a queue's batches of writes while they are slow, and otherwise zero.
 #[derive(Default)]
 pub(crate) struct SlowWrites {
-    /// Each operation reads this, so it needs no lock.
+    /// In microseconds. Each operation reads this, so it is kept outside the lock.
     micros: AtomicU64,
     samples: Mutex<Samples>,
 }
 
-/// The syncs of this node's commit log since its start.
+/// The number and total time of the syncs of this node's commit log since the node started.
 #[derive(Clone, Copy, Default)]
 pub(super) struct OwnSyncs {
     pub(super) count: u64,
@@ -32,29 +39,38 @@ pub(super) struct OwnSyncs {
 }
 
 impl OwnSyncs {
-    /// `None` if no sync was timed in between.
+    /// The mean time of the syncs since an earlier reading. `None` if no sync was timed in between.
     fn mean_since(self, earlier: Self) -> Option<Duration> {
         let count = u32::try_from(self.count.saturating_sub(earlier.count)).ok()?;
-        self.time.saturating_sub(earlier.time).checked_div(count).filter(|mean| !mean.is_zero())
+        let time = self.time.saturating_sub(earlier.time);
+        time.checked_div(count).filter(|mean| !mean.is_zero())
     }
 }
 
 #[derive(Default)]
 struct Samples {
-    /// The start of the current period, and its quickest batch.
-    period: Option<(Instant, Duration)>,
-    /// The estimate of the last period.
+    /// The current period. `None` until its first batch.
+    period: Option<Period>,
+    /// The peer's sync time, as estimated from the last complete period.
     sync_time: Duration,
     /// Read at the end of the last period that had only slow batches.
     own_syncs: OwnSyncs,
 }
 
+struct Period {
+    began: Instant,
+    /// The time of its quickest batch so far.
+    quickest: Duration,
+}
+
 impl SlowWrites {
+    /// How long a batch of writes takes because of a slow disk. Zero if the disk is not slow.
     pub(super) fn time(&self) -> Duration {
         Duration::from_micros(self.micros.load(Relaxed))
     }
 
-    /// Notes a batch that has got its reply now. `pace` returns the time of the peer's slowest recent batches.
+    /// Records a batch whose reply has just arrived. `pace` returns the time of the peer's slowest recent batches. It
+    /// and `own_syncs` are called only when they are needed.
     pub(super) fn note(
         &self,
         took: Duration,
@@ -82,15 +98,16 @@ impl SlowWrites {
 impl Samples {
     /// Returns the estimated time of a sync.
     fn note(&mut self, took: Duration, now: Instant, own_syncs: impl FnOnce() -> OwnSyncs) -> Duration {
-        let (began, quickest) = self.period.get_or_insert((now, took));
-        *quickest = took.min(*quickest);
-        if now < *began + PERIOD {
+        let period = self.period.get_or_insert(Period { began: now, quickest: took });
+        period.quickest = took.min(period.quickest);
+        if now < period.began + PERIOD {
             return self.sync_time;
         }
 
-        self.sync_time = *quickest;
+        self.sync_time = period.quickest;
         self.period = None;
 
+        // If this node's own syncs are quick, the batches are taken to be slow for lack of CPU.
         if self.sync_time >= SLOW_SYNC {
             let earlier = std::mem::replace(&mut self.own_syncs, own_syncs());
             if self.own_syncs.mean_since(earlier).is_some_and(|mean| mean < SLOW_SYNC) {
