@@ -26,7 +26,7 @@ pub struct Conversion {
     /// How much has been written back from the staging bucket.
     pub filled: Extent,
     /// What the conversion is waiting for, if it cannot proceed.
-    pub obstacle: Option<Holdup>,
+    pub obstacle: Option<WaitReason>,
     /// A heartbeat counter. It rises every few seconds, so that other nodes see that the runner is alive.
     pub beat: u32,
 }
@@ -43,7 +43,7 @@ pub struct Extent {
 /// What a conversion waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Holdup {
+pub enum WaitReason {
     /// Replicas that do not respond.
     Replicas,
     /// Room on a disk.
@@ -78,7 +78,7 @@ impl Conversion {
     }
 }
 
-impl Holdup {
+impl WaitReason {
     /// What is missing, as the end of the sentence "It waits for".
     pub fn in_words(self) -> &'static str {
         match self {

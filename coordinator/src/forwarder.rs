@@ -131,7 +131,7 @@ impl Forwarder {
         // because if it hangs, no other node can be asked until the time is over.
         let turn = self.begin_or_continue_turn(to, &timers, now);
         let extension = turn.extended_length.min(CLIENT_PATIENCE_MIN);
-        let patience = timers.forward_patience().max(extension);
+        let patience = timers.forward_timeout().max(extension);
 
         self.asked.push(to);
         self.waiting.push(to);
@@ -146,7 +146,7 @@ impl Forwarder {
 
     /// Counts one more request in the turn of this node, and returns that turn.
     fn begin_or_continue_turn(&mut self, node: NodeId, timers: &Timers, now: Now) -> CandidateTurn {
-        let patience = timers.forward_patience();
+        let patience = timers.forward_timeout();
 
         // Only a common node is compared with the pace of the other replicas. That takes a while to measure, so it
         // starts half-way through the turn.

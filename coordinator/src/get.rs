@@ -135,7 +135,7 @@ impl Read {
         let timers = Timers::new(options, plan.reach());
 
         let has_fallbacks = !fallbacks.available().is_empty();
-        let pass_over_at = if has_fallbacks { Some(now + timers.forward_patience() / 2) } else { None };
+        let pass_over_at = if has_fallbacks { Some(now + timers.forward_timeout() / 2) } else { None };
 
         Self {
             plan,

@@ -118,7 +118,7 @@ pub use bucket::{
     Bucket, BucketKind, BucketState, Conditions, FieldError, Indexes, Mode, Property, QuorumKind, RequestedLevel,
 };
 pub use consistency_level::{ConsistencyLevel, ConsistencyLevelError, LevelUse};
-pub use conversion::{Conversion, Extent, Holdup};
+pub use conversion::{Conversion, Extent, WaitReason};
 pub use get::{Read, ReadRequest};
 pub use hedge::HedgeBudget;
 pub use list::{List, ListAction, ListActions, ListAnswer, ListEvent, ListItem, ListRequest, ListVotes, QueryProgress};

@@ -22,7 +22,7 @@ pub fn site(topology: &Topology, node: NodeId) -> &str {
 ///
 /// A plain overwrite with `local-quorum` stores the mark of its site, so that it hides only concurrent overwrites from
 /// the same site. The mark is a 32-bit hash of the site's name, so two sites can collide.
-pub(crate) fn shares_its_mark(topology: &Topology, node: NodeId) -> bool {
+pub(crate) fn has_colliding_site_hash(topology: &Topology, node: NodeId) -> bool {
     let own_site = site(topology, node);
     let own_mark = Metadata::mark_of(own_site);
 

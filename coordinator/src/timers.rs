@@ -39,7 +39,7 @@ impl Timers {
     }
 
     /// Returns how long a forwarded write waits for one replica before another is asked too.
-    pub(crate) fn forward_patience(&self) -> Duration {
+    pub(crate) fn forward_timeout(&self) -> Duration {
         let configured = ms(self.options.forward_patience_ms);
         let with_distance = configured + STEPS_MAX * self.reach;
 
@@ -93,7 +93,7 @@ impl Timers {
         }
 
         // The nodes are so slow that the delay would not shorten the wait.
-        if delay >= self.forward_patience() {
+        if delay >= self.forward_timeout() {
             return None;
         }
 

@@ -76,7 +76,7 @@ pub use reading::{READS_AT_ONCE, VALIDATIONS_MAX};
 pub use request::{
     Cause, LINES_MAX, Line, READ_BYTES_MAX, TransactionAnswer, TransactionFailure, TransactionRequest, VALUE_BYTES_MAX,
 };
-pub use resolution::{Manner, Obstacle, Obstacles, Progress, Resolution, Waiter};
+pub use resolution::{AbortPolicy, Obstacle, Obstacles, Progress, Resolution, Waiter};
 pub use step::{Call, Moment, Reply, Terms, TransactionResult, TransactionStep};
 
 /// After more than this many restarts, a transaction locks all of its keys (N10).

@@ -45,7 +45,7 @@ use vitals::Vitals;
 
 pub use paths::Echo;
 pub use pauses::Pauses;
-pub use probes::{Probe, ProbeAnswer};
+pub use probes::{Probe, ProbeResult};
 pub use sample::{DiskSample, PeerSample, Sample, Totals, Traffic, TrafficSample, Work};
 pub use verdict::{Cause, Finding, Verdict};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rondo_config::Settings;
 use rondo_http::SharedHttpState;
-use rondo_server::{Premises, ServerError};
+use rondo_server::{HostResources, ServerError};
 use rondo_storage::store::MigrationProgress;
 use rondo_tls::TlsIdentity;
 use tokio::sync::watch;
@@ -19,7 +19,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 ///
 /// The process may end at any time during a migration. The next start then resumes it.
 pub(crate) async fn run(
-    premises: &Premises,
+    premises: &HostResources,
     settings: &Settings,
     http: &SharedHttpState,
     tls: Option<&TlsIdentity>,

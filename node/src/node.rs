@@ -13,7 +13,7 @@ use rondo_config::Settings;
 use rondo_http::{Http, Log, SharedHttpState};
 use rondo_kubernetes::Pod;
 use rondo_metrics::Metrics;
-use rondo_server::{MembershipEnd, Ports, Premises, Server, ServerError, descriptors};
+use rondo_server::{HostResources, MembershipEnd, Ports, Server, ServerError, descriptors};
 use rondo_tls::TlsIdentity;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -81,7 +81,7 @@ impl Node {
         }
 
         // The premises are the node's secrets, its data directory and its ports.
-        let premises = Premises::take(&settings)?;
+        let premises = HostResources::take(&settings)?;
         settings.name = premises.identify(&settings).await?;
 
         // An empty pod must join the cluster that its StatefulSet already has, instead of bootstrapping another.

@@ -95,7 +95,7 @@ pub use recovery::quarantine::PartitionSyncStatus;
 pub use recovery::rebuild::Rebuild;
 pub use recovery::troubled_keys::KeyTrouble;
 pub use register::snapshot::RegisterSnapshot;
-pub use register::{Consulted, Proposal, Proposed};
+pub use register::{MajorityRead, Proposal, Proposed};
 pub use rounds::{Candidacy, Group, LEASE, PROMISE_PAUSE};
 pub use rows::clock::{ClusterClock, ClusterTime, WallClock};
 pub use rows::heads::Found;

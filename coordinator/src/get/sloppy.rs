@@ -105,7 +105,7 @@ impl Read {
         let has_asked_more = actions.len() > actions_before;
 
         // The replicas get time to reply before any fallback is asked.
-        let patience = self.timers.forward_patience();
+        let patience = self.timers.forward_timeout();
         if has_asked_more || now < self.began + patience {
             self.pass_over_at = Some(now + patience / 2);
             return;

@@ -45,7 +45,7 @@ impl ReplicaReply {
     ///
     /// After such a reply, the sender compares that node's [pace](crate::pace) with the pace of the other replicas, to
     /// tell whether only that node is slow.
-    pub fn is_setback(&self) -> bool {
+    pub fn may_have_timed_out(&self) -> bool {
         match self {
             Self::Refused(refusal) => *refusal == Refusal::Expired,
             Self::Forwarded(Err(failure)) | Self::Register(RegisterReply::Answered(Err(failure))) => {

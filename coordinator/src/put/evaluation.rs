@@ -338,5 +338,5 @@ fn patience_with(node: NodeId, view: &View, timers: &Timers) -> Duration {
     }
 
     // The other half is left for a forwarded write to begin in time.
-    timers.forward_patience() / 2
+    timers.forward_timeout() / 2
 }

@@ -75,7 +75,7 @@ impl Write {
     }
 
     /// Gives a late coordinator more time if the other replicas would be no quicker. The driver calls this before each
-    /// wake-up, and before each [setback](ReplicaReply::is_setback).
+    /// wake-up, and before each [setback](ReplicaReply::may_have_timed_out).
     pub fn compare(&mut self, measure: Measure<'_>, now: Now) {
         if !self.is_answered
             && let Phase::Forwarding(forwarding) = &mut self.phase

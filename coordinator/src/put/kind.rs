@@ -20,7 +20,7 @@ use crate::Now;
 use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
 use crate::plan::Plan;
-use crate::sites::shares_its_mark;
+use crate::sites::has_colliding_site_hash;
 
 /// The decisions that steer a write.
 #[derive(Clone, Copy, Debug)]
@@ -206,7 +206,7 @@ impl OverwriteMark {
 
         // A mark identifies its site by a short hash. If another site has the same hash, the mark would hide the
         // concurrent overwrites from that site, whose clients expect siblings.
-        if shares_its_mark(view.topology(), plan.scope.entry) {
+        if has_colliding_site_hash(view.topology(), plan.scope.entry) {
             return Self::None;
         }
 

@@ -112,11 +112,11 @@ impl Write {
     /// write does. It gets time for them, provided that the write can still begin afterwards.
     fn optional_read_timeout(&self, now: Now) -> Now {
         let read_distance = self.plan.anew(self.votes_to_read()).reach();
-        let wanted = self.timers.reaching(read_distance).forward_patience() / 2;
+        let wanted = self.timers.reaching(read_distance).forward_timeout() / 2;
 
         let time_to_begin = self.begin_until().saturating_sub(now);
         let longest = time_to_begin / 8 * 7;
-        let shortest = self.timers.forward_patience() / 2;
+        let shortest = self.timers.forward_timeout() / 2;
         wanted.min(longest).max(shortest)
     }
 

@@ -32,9 +32,9 @@ impl Write {
         }
 
         let patience = match self.request.origin {
-            Origin::Client { .. } => self.timers.forward_patience(),
+            Origin::Client { .. } => self.timers.forward_timeout(),
             // A forwarded write must be answered before its sender turns to another node.
-            Origin::Peer { .. } => self.timers.forward_patience() / 2,
+            Origin::Peer { .. } => self.timers.forward_timeout() / 2,
         };
         let earliest = now + self.timers.fallback_patience();
         let check_at = (self.began + patience).max(earliest);

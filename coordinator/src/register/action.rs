@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rondo_ring::NodeId;
-use rondo_storage::store::{Consulted, Proposal, Proposed, StoreError, Stored};
+use rondo_storage::store::{MajorityRead, Proposal, Proposed, StoreError, Stored};
 use rondo_storage::versions::{Dot, Round};
 use smallvec::SmallVec;
 
@@ -26,7 +26,7 @@ pub enum RegisterAction {
         /// The request.
         proposal: Box<Proposal>,
         /// What a majority holds of the key.
-        consulted: Option<Consulted>,
+        consulted: Option<MajorityRead>,
         /// The latest time to begin. After it the request is refused as [`StoreError::GivenUp`].
         begin_until: Now,
     },

@@ -5,7 +5,7 @@
 //! the greatest version that they hold and whether all copies were the same.
 
 use rondo_ring::NodeId;
-use rondo_storage::store::{Consulted, Operation};
+use rondo_storage::store::{MajorityRead, Operation};
 use rondo_storage::versions::{Object, Round};
 
 use super::witnesses::Witnesses;
@@ -56,8 +56,8 @@ impl Consultation {
     }
 
     /// The result, in the form in which the store takes it.
-    fn to_consulted(&self) -> Consulted {
-        Consulted {
+    fn to_consulted(&self) -> MajorityRead {
+        MajorityRead {
             round: self.round,
             greatest: self.greatest.as_ref().map(Object::encode),
             agree_with: if self.all_agree { Some(self.own_digest) } else { None },

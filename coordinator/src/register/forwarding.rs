@@ -66,7 +66,7 @@ impl Register {
     }
 
     /// Gives a late leader more time if the other replicas are no quicker. The driver calls this before each wake-up,
-    /// and before each [setback](ReplicaReply::is_setback).
+    /// and before each [setback](ReplicaReply::may_have_timed_out).
     pub fn compare(&mut self, measure: Measure<'_>, now: Now) {
         if matches!(self.phase, RegisterPhase::Forwarding(_)) {
             self.forwarder.compare(&self.request.key, &self.plan, measure, now);

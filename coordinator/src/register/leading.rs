@@ -16,7 +16,7 @@ use std::sync::Arc;
 use rondo_ring::View;
 use rondo_ring::view::NodeList;
 use rondo_simulation::mutant;
-use rondo_storage::store::{Consulted, Proposal, Proposed, StoreError};
+use rondo_storage::store::{MajorityRead, Proposal, Proposed, StoreError};
 
 use super::consulting::Consultation;
 use super::{
@@ -70,7 +70,7 @@ impl Register {
 
     /// Asks this node's store to evaluate the request. `consulted` is what a majority holds, if the store has asked for
     /// it.
-    pub(super) fn propose(&mut self, consulted: Option<Consulted>, actions: &mut RegisterActions) {
+    pub(super) fn propose(&mut self, consulted: Option<MajorityRead>, actions: &mut RegisterActions) {
         self.enter(RegisterPhase::Leading(Leading::Proposing { durable: None }));
 
         let proposal = Box::new(Proposal {
@@ -146,7 +146,7 @@ impl Register {
         // With a failover delay, a forwarded request may have had only that short time to begin (see `forwarder.rs`).
         // Its sender waits for longer than that, and asks again.
         let has_failover_delay = self.timers.failover_delay(&self.plan.scope.view).is_some();
-        let extra_time = if has_failover_delay { self.timers.forward_patience() } else { Now::ZERO };
+        let extra_time = if has_failover_delay { self.timers.forward_timeout() } else { Now::ZERO };
         if now < self.begin_until().saturating_add(extra_time) { Some(votes) } else { None }
     }
 

@@ -115,7 +115,7 @@ impl Obstacles {
 
 /// What to do about a primary that is undecided. An abort is always safe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Manner {
+pub enum AbortPolicy {
     /// Leave it to its coordinator.
     Patient,
     /// Abort it if it is overdue, or if it has a lower rank than a transaction with precedence (N13).
@@ -148,7 +148,7 @@ pub enum Progress {
 pub struct Resolution {
     /// The intent that was met.
     id: IntentId,
-    manner: Manner,
+    manner: AbortPolicy,
     phase: ResolutionPhase,
     has_aborted: bool,
 }
@@ -170,7 +170,7 @@ enum ResolutionPhase {
 
 impl Resolution {
     /// Begins to resolve the intent that was met at this key.
-    pub fn start(key: &Key, lock: &Lock, manner: Manner) -> (Self, Progress) {
+    pub fn start(key: &Key, lock: &Lock, manner: AbortPolicy) -> (Self, Progress) {
         let id = IntentId { key: key.clone(), serial: lock.serial };
         let mut resolution = Self { id, manner, phase: ResolutionPhase::Finishing, has_aborted: false };
 
@@ -184,10 +184,10 @@ impl Resolution {
 
     fn start_at_undecided_primary(&mut self) -> Progress {
         match self.manner {
-            Manner::Patient => Progress::Undecided,
+            AbortPolicy::Patient => Progress::Undecided,
             // The lock does not tell the primary's age or rank.
-            Manner::AbortingBelow { .. } => self.read_primary(self.id.clone()),
-            Manner::Aborting => {
+            AbortPolicy::AbortingBelow { .. } => self.read_primary(self.id.clone()),
+            AbortPolicy::Aborting => {
                 self.phase = ResolutionPhase::AbortingIntent;
                 act_on(&self.id, Action::Abort)
             }
@@ -211,8 +211,8 @@ impl Resolution {
         }
 
         match self.manner {
-            Manner::Patient | Manner::AbortingBelow { .. } => self.read_primary(primary.clone()),
-            Manner::Aborting => {
+            AbortPolicy::Patient | AbortPolicy::AbortingBelow { .. } => self.read_primary(primary.clone()),
+            AbortPolicy::Aborting => {
                 self.phase = ResolutionPhase::AbortingPrimary(primary.clone());
                 act_on(primary, Action::Abort)
             }
@@ -292,7 +292,7 @@ impl Resolution {
     }
 
     fn on_undecided_primary(&mut self, primary: &IntentId, intent: &Intent) -> Progress {
-        let Manner::AbortingBelow { laid_us, attempt } = self.manner else { return Progress::Undecided };
+        let AbortPolicy::AbortingBelow { laid_us, attempt } = self.manner else { return Progress::Undecided };
         let is_overdue = intent.receipt.at_us < laid_us;
         let has_lower_rank = intent.attempt < attempt;
         if !is_overdue && !has_lower_rank {
@@ -369,18 +369,18 @@ impl Waiter {
 
     /// The manner that aborts a primary which is older than the patience, or over which the request has precedence.
     /// `wall_us` is the time in µs since 1970.
-    pub fn by_age(&self, wall_us: u64) -> Manner {
+    pub fn by_age(&self, wall_us: u64) -> AbortPolicy {
         if mutant("waits anew for each intent") {
-            return Manner::Patient;
+            return AbortPolicy::Patient;
         }
 
         let laid_us = wall_us.saturating_sub(self.patience.as_micros() as u64);
-        Manner::AbortingBelow { laid_us, attempt: self.precedence.unwrap_or(0) }
+        AbortPolicy::AbortingBelow { laid_us, attempt: self.precedence.unwrap_or(0) }
     }
 
     /// How to resolve an intent that was met now. Returns `None` if the request should only wait, because the intent's
     /// coordinator is most likely about to resolve it.
-    pub fn meet(&mut self, key: &Key, lock: &Lock, now: Now, wall_us: u64) -> Option<Manner> {
+    pub fn meet(&mut self, key: &Key, lock: &Lock, now: Now, wall_us: u64) -> Option<AbortPolicy> {
         let primary = match &lock.role {
             Role::Secondary(primary) => primary.clone(),
             Role::Undecided | Role::Committed(_) => IntentId { key: key.clone(), serial: lock.serial },
@@ -396,7 +396,7 @@ impl Waiter {
         let (_, since) = *self.watched.get_or_insert((primary, now));
 
         if now.saturating_sub(since) >= self.patience {
-            return Some(Manner::Aborting);
+            return Some(AbortPolicy::Aborting);
         }
         if self.is_late(since, now) {
             return Some(self.by_age(wall_us));

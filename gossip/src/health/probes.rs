@@ -25,7 +25,7 @@ pub struct Probe {
 
 /// The end of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ProbeAnswer {
+pub struct ProbeResult {
     /// The probe that has ended.
     pub probe: Probe,
     /// How long it took, without the time for opening a connection. `None` after an error.
@@ -75,7 +75,7 @@ impl Probes {
         self.last.retain(|_, probe| sample.now < probe.sent_at + PROBE_TIMEOUT);
     }
 
-    fn on_answer(&mut self, answer: &ProbeAnswer) {
+    fn on_answer(&mut self, answer: &ProbeResult) {
         let Probe { node, work, sent_at } = answer.probe;
 
         if let Some(is_full) = answer.is_full {

@@ -11,7 +11,7 @@ use rondo_ring::{ClusterVersion, NodeId};
 
 use super::limits::WITNESSES;
 use super::pace::of_most;
-use super::{Echo, ProbeAnswer};
+use super::{Echo, ProbeResult};
 
 /// The kinds of work whose times are measured separately, because a slow disk delays only syncs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,7 +71,7 @@ pub struct Sample {
     /// The members that are suspect or down.
     pub not_up: BTreeSet<NodeId>,
     /// The probes that have ended since the last sample.
-    pub answers: Vec<ProbeAnswer>,
+    pub answers: Vec<ProbeResult>,
     /// The echoes, which test paths with large packets, that have come back since the last sample.
     pub echoes: Vec<Echo>,
 }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use rondo_coordinator::register::RegisterMessage;
 use rondo_coordinator::{Now, Refusal, ReplicaReply, ReplicaRequest, Replicas};
 use rondo_gossip::health::limits::{Limits, PROBE_TIMEOUT};
-use rondo_gossip::health::{DiskSample, PeerSample, Probe, ProbeAnswer, Sample, Traffic, TrafficSample, Work};
+use rondo_gossip::health::{DiskSample, PeerSample, Probe, ProbeResult, Sample, Traffic, TrafficSample, Work};
 use rondo_ring::{Epoch, NodeId};
 use rondo_storage::Key;
 use rondo_storage::store::{EarlierWrites, Store};
@@ -31,7 +31,7 @@ pub struct Sampler {
     /// The probes have their own connections, so they wait behind no other work.
     peers: Arc<Peers>,
     /// The probes that have ended since the last sample.
-    answers: Arc<Mutex<Vec<ProbeAnswer>>>,
+    answers: Arc<Mutex<Vec<ProbeResult>>>,
     /// The local writes that were in progress at an earlier sample, and the time of that sample.
     writes: Option<(EarlierWrites, Now)>,
 }
@@ -132,7 +132,7 @@ impl Sampler {
 
             // The first probe also waits for its connection. The time recorded for the pace leaves that wait out.
             let took = if result.is_ok() { stats.latest_time(probe.work) } else { None };
-            answers.lock().push(ProbeAnswer { probe, took, is_full });
+            answers.lock().push(ProbeResult { probe, took, is_full });
         });
 
         let key = Key::new("probe", "probe").expect("invariant: this is a valid key");

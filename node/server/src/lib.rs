@@ -97,7 +97,7 @@ pub use catalogue::quorums::Quorums;
 pub use error::{JoinRefusal, ServerError};
 pub use lifecycle::descriptors;
 pub use lifecycle::fork::fork;
-pub use lifecycle::premises::Premises;
+pub use lifecycle::premises::HostResources;
 pub use lifecycle::start::{MembershipEnd, Ports, Server};
 pub use membership::refusals::ChangeError;
 pub use membership::{UpgradeCommand, UpgradeError};

@@ -21,7 +21,7 @@ use std::time::Duration;
 use rondo_antientropy::Delay;
 use rondo_antientropy::transfer::Obstacle;
 use rondo_api::{Advice, Behind, Check};
-use rondo_coordinator::Holdup;
+use rondo_coordinator::WaitReason;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use sentence::{bytes_in_words, delay_in_words};
@@ -53,7 +53,7 @@ pub enum Problem {
     BucketLost { bucket: String },
     /// A conversion has closed a bucket. It copies the keys aside, and then writes them back. `written` is `None` until
     /// the bucket has its new kind.
-    BucketConverting { bucket: String, copied: u64, written: Option<u64>, waits_for: Option<Holdup> },
+    BucketConverting { bucket: String, copied: u64, written: Option<u64>, waits_for: Option<WaitReason> },
     /// The cluster is too small for the default N.
     DefaultNTooHigh { n: u8, room: Room },
     /// The cluster is too small for the N of a bucket.

@@ -80,7 +80,7 @@ use self::writer::{Command, QueuedBatch};
 use super::{
     Batch, BatchCallback, Damage, Durability, Engine, EngineError, EngineOptions, EngineStatus, ErasureError,
     FlushObserver, KEY_BYTES_MAX, Keyspace, NeedsValue, Order, PinnedObjects, Replay, Rows, SCAN_BYTES_MAX, ScanPart,
-    Scanned, ScrubProgress, SizeInSummary, Summarize,
+    ScrubProgress, SizeInSummary, Summarize, ValueOrSummary,
 };
 
 /// The engine on disk. The caller must ensure that a directory is opened only once at a time.
@@ -208,12 +208,12 @@ impl Engine for DiskEngine {
         Ok(self.core.get(keyspace, key, IoMode::Blocking)?)
     }
 
-    fn get_summary(&self, key: &[u8]) -> Result<Option<Scanned>, EngineError> {
+    fn get_summary(&self, key: &[u8]) -> Result<Option<ValueOrSummary>, EngineError> {
         self.check_open()?;
         Ok(self.core.get_summary(key, IoMode::Blocking)?)
     }
 
-    fn get_summary_from_memory(&self, key: &[u8]) -> Option<Result<Option<Scanned>, EngineError>> {
+    fn get_summary_from_memory(&self, key: &[u8]) -> Option<Result<Option<ValueOrSummary>, EngineError>> {
         if let Err(closed) = self.check_open() {
             return Some(Err(closed));
         }
@@ -262,7 +262,7 @@ impl Engine for DiskEngine {
         from: &[u8],
         to: Option<&[u8]>,
         limit: usize,
-    ) -> Result<Vec<(Bytes, Scanned)>, EngineError> {
+    ) -> Result<Vec<(Bytes, ValueOrSummary)>, EngineError> {
         self.check_open()?;
         let limits = ScanLimits { rows: limit, bytes: SCAN_BYTES_MAX, examined: usize::MAX };
         self.core.scan_summaries(from, to, limits)
@@ -455,7 +455,7 @@ impl Engine for DiskEngine {
         // An erasure writes tables on its caller's thread. Taking the lock waits for its current step.
         drop(self.erasure.lock());
 
-        self.core.log.give_up_unused();
+        self.core.log.remove_unused_files();
         if let Err(error) = self.core.catalogue.note_given_up() {
             tracing::warn!(%error, "the manifest cannot be written; the next start reports damage that was given up");
         }

@@ -51,7 +51,7 @@ pub use disk::DiskEngine;
 pub use erasure::ErasureError;
 pub use memory::MemoryEngine;
 pub use options::EngineOptions;
-pub use reads::{NeedsValue, Order, Rows, ScanPart, Scanned, SizeInSummary, Summarize};
+pub use reads::{NeedsValue, Order, Rows, ScanPart, SizeInSummary, Summarize, ValueOrSummary};
 pub use status::{Damage, EngineStatus, ScrubProgress};
 
 /// Maximum length of a key in bytes. The minimum is 1.
@@ -167,7 +167,7 @@ pub struct ReplayedRow {
     /// The key of the row.
     pub key: Bytes,
     /// The row's value or summary in the tables. `Ok(None)` if it had none.
-    pub before: Result<Option<Scanned>, EngineError>,
+    pub before: Result<Option<ValueOrSummary>, EngineError>,
     /// The last value in the log. `None` if the row was removed.
     pub after: Option<Bytes>,
 }
@@ -210,14 +210,14 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Like [`get`](Self::get) in [`Keyspace::Objects`], but does not read a value that has a summary. So it does not
     /// find the damage of such a value.
-    fn get_summary(&self, key: &[u8]) -> Result<Option<Scanned>, EngineError> {
-        Ok(self.get(Keyspace::Objects, key)?.map(Scanned::Value))
+    fn get_summary(&self, key: &[u8]) -> Result<Option<ValueOrSummary>, EngineError> {
+        Ok(self.get(Keyspace::Objects, key)?.map(ValueOrSummary::Value))
     }
 
     /// Like [`get_summary`](Self::get_summary), but returns `None` instead of waiting for the disk.
-    fn get_summary_from_memory(&self, key: &[u8]) -> Option<Result<Option<Scanned>, EngineError>> {
+    fn get_summary_from_memory(&self, key: &[u8]) -> Option<Result<Option<ValueOrSummary>, EngineError>> {
         let found = self.get_from_memory(Keyspace::Objects, key)?;
-        Some(found.map(|value| value.map(Scanned::Value)))
+        Some(found.map(|value| value.map(ValueOrSummary::Value)))
     }
 
     /// Loads these rows of [`Keyspace::Objects`] into the page cache, many at a time. A loop that then reads them does
@@ -278,9 +278,9 @@ pub trait Engine: Send + Sync + 'static {
         from: &[u8],
         to: Option<&[u8]>,
         limit: usize,
-    ) -> Result<Vec<(Bytes, Scanned)>, EngineError> {
+    ) -> Result<Vec<(Bytes, ValueOrSummary)>, EngineError> {
         let rows = self.scan(Keyspace::Objects, from, to, limit)?;
-        Ok(rows.into_iter().map(|(key, value)| (key, Scanned::Value(value))).collect())
+        Ok(rows.into_iter().map(|(key, value)| (key, ValueOrSummary::Value(value))).collect())
     }
 
     /// Takes a snapshot of the objects in all published batches, without waiting for the disk. The current memtables

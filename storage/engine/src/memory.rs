@@ -13,8 +13,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::{
-    Batch, BatchCallback, Damage, Durability, Engine, EngineError, EngineStatus, Keyspace, Rows, Scanned, Summarize,
-    Write,
+    Batch, BatchCallback, Damage, Durability, Engine, EngineError, EngineStatus, Keyspace, Rows, Summarize,
+    ValueOrSummary, Write,
 };
 
 /// Maximum number of waiting batches while the engine is held.
@@ -325,7 +325,7 @@ impl Engine for MemoryEngine {
         *self.summarize.lock() = Some(summarize);
     }
 
-    fn get_summary(&self, key: &[u8]) -> Result<Option<Scanned>, EngineError> {
+    fn get_summary(&self, key: &[u8]) -> Result<Option<ValueOrSummary>, EngineError> {
         let Some(value) = self.get(Keyspace::Objects, key)? else { return Ok(None) };
 
         // Simulations have hardly any large values. So that callers meet both kinds of result, every value of even
@@ -337,12 +337,12 @@ impl Engine for MemoryEngine {
             && let Some(summarize) = summarize
             && let Some(summary) = summarize(&value, usize::MAX)
         {
-            return Ok(Some(Scanned::Summary(summary.into())));
+            return Ok(Some(ValueOrSummary::Summary(summary.into())));
         }
-        Ok(Some(Scanned::Value(value)))
+        Ok(Some(ValueOrSummary::Value(value)))
     }
 
-    fn get_summary_from_memory(&self, key: &[u8]) -> Option<Result<Option<Scanned>, EngineError>> {
+    fn get_summary_from_memory(&self, key: &[u8]) -> Option<Result<Option<ValueOrSummary>, EngineError>> {
         unless_disk_refused(self.get_summary(key))
     }
 

@@ -11,7 +11,7 @@ pub type Rows = Vec<(Bytes, Bytes)>;
 
 /// The result of a read that accepts a summary in place of the value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Scanned {
+pub enum ValueOrSummary {
     /// The whole value.
     Value(Bytes),
     /// What [`Summarize`] returned for the value.

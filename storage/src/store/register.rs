@@ -55,7 +55,7 @@ pub struct Proposal {
 
 /// What a majority of the replicas holds of a key that the leader touches for the first time.
 #[derive(Clone, Debug)]
-pub struct Consulted {
+pub struct MajorityRead {
     /// The round that they have promised.
     pub round: Round,
     /// The greatest version, as an envelope. `None` if none of them has the key.

@@ -13,7 +13,7 @@ use rondo_ring::ReplicationFactor;
 use rondo_storage::Key;
 use rondo_storage::engine::{Engine, EngineError, Keyspace, MemoryEngine};
 use rondo_storage::store::{
-    Candidacy, Consulted, Group, IoMode, LEASE, Operation, Proposal, StartHistory, Store, StoreError, WallClock,
+    Candidacy, Group, IoMode, LEASE, MajorityRead, Operation, Proposal, StartHistory, Store, StoreError, WallClock,
 };
 use rondo_storage::versions::{ActorId, Metadata, Round};
 
@@ -37,7 +37,7 @@ fn write(store: &Store, key: &Key, value: &str) {
     change.metadata = Metadata { write_id: value.len() as u64, ..Metadata::default() };
     let operation = Operation::Write(Box::new(change));
     let proposal = Proposal { key: key.clone(), n: n(), operation, attempted_after: None };
-    let consulted = Consulted { round: Round(1), greatest: None, agree_with: None };
+    let consulted = MajorityRead { round: Round(1), greatest: None, agree_with: None };
     let done = || Some(WriteResults::default().done());
     let proposed = store.registers().propose(&proposal, Some(&consulted), ANY, IoMode::Blocking, done).unwrap();
     let object = Store::decode(&rondo_storage::store::Stored::Found(proposed.object.unwrap())).unwrap();

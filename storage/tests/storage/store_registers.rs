@@ -18,7 +18,7 @@ use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Durability, MemoryEngine};
 use rondo_storage::store::{
-    Candidacy, Change, Condition, Consulted, Group, IoMode, Operation, Proposal, Proposed, RegisterOutcome,
+    Candidacy, Change, Condition, Group, IoMode, MajorityRead, Operation, Proposal, Proposed, RegisterOutcome,
     StartVerdict, Store, StoreError, Stored, Ttl, WriteObserver,
 };
 use rondo_storage::versions::register::{Bounds, NO_VALUE};
@@ -50,13 +50,13 @@ fn proposal(key: &Key, operation: Operation) -> Proposal {
     Proposal { key: key.clone(), n: n(), operation, attempted_after: None }
 }
 
-fn propose(store: &Store, proposal: &Proposal, consulted: Option<&Consulted>) -> Result<Proposed, StoreError> {
+fn propose(store: &Store, proposal: &Proposal, consulted: Option<&MajorityRead>) -> Result<Proposed, StoreError> {
     store.registers().propose(proposal, consulted, ANY, IoMode::Blocking, || Some(WriteResults::default().done()))
 }
 
 /// Carries out a request after a majority was asked, all of which have `greatest`.
 fn decide(store: &Store, proposal: &Proposal, round: u32, greatest: Option<Bytes>) -> Proposed {
-    propose(store, proposal, Some(&Consulted { round: Round(round), greatest, agree_with: None })).unwrap()
+    propose(store, proposal, Some(&MajorityRead { round: Round(round), greatest, agree_with: None })).unwrap()
 }
 
 fn accept(store: &Store, key: &Key, round: u32, object: &Bytes) -> Result<(), StoreError> {
@@ -282,7 +282,7 @@ fn reap_register(version: ClusterVersion, reaped_us: u64) {
     let other = Group { n, ..group(&store, &pear) };
     store.registers().promise(other, Round(1), Candidacy::New, ANY, WriteResults::default().done()).unwrap();
     store.registers().lead(other, Round(1), ANY);
-    let consulted = Consulted { round: Round(1), greatest: None, agree_with: None };
+    let consulted = MajorityRead { round: Round(1), greatest: None, agree_with: None };
     let low = propose(&store, &Proposal { n, ..proposal(&pear, write("low")) }, Some(&consulted));
     assert_eq!(low.unwrap_err(), StoreError::Outvoted(Round(4)));
 }

@@ -75,7 +75,7 @@ use bytes::Bytes;
 use rondo_ring::ClusterVersion;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub use author::{Author, Footing};
+pub use author::{Author, ReplicaAssumptions};
 pub use edit::{Action, Edit};
 pub use field_test::FieldTest;
 pub(crate) use json::Cursor;

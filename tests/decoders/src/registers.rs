@@ -8,7 +8,7 @@ use rondo_coordinator::{CoordinatorOptions, Now, Origin, Register, RegisterReque
 use rondo_ring::Epoch;
 use rondo_storage::Key;
 use rondo_storage::store::{
-    Candidacy, Consulted, Group, IoMode, Operation, Proposal, Proposed, RegisterOutcome, Store, StoreError, Stored,
+    Candidacy, Group, IoMode, MajorityRead, Operation, Proposal, Proposed, RegisterOutcome, Store, StoreError, Stored,
 };
 use rondo_storage::versions::Round;
 
@@ -66,7 +66,7 @@ fn lead(store: &Store, request: RegisterRequest) {
     store.registers().lead(group, round, planned);
     let attempted_after = request.was_attempted.then_some(request.reached);
     let proposal = Proposal { key: request.key, n: request.n, operation: request.operation, attempted_after };
-    let consulted = Consulted { round, greatest: None, agree_with: None };
+    let consulted = MajorityRead { round, greatest: None, agree_with: None };
     for consulted in [Some(&consulted), None] {
         drop(store.registers().propose(&proposal, consulted, planned, IoMode::Blocking, || Some(callback())));
     }

@@ -301,7 +301,7 @@ impl Forwarding {
         //    wait until its deadline to be told so.
         let is_waiting = !self.nodes.waiting.is_empty();
         if is_waiting && self.is_rejected() {
-            self.nodes.wait_until(context.now + context.timers.forward_patience());
+            self.nodes.wait_until(context.now + context.timers.forward_timeout());
             return ForwardDecision::WakeAt(self.wake_at(context));
         }
         if is_waiting {

@@ -24,7 +24,7 @@ impl Write {
         if !fallback_may_coordinate || self.has_probed {
             return None;
         }
-        Some(self.began + self.timers.forward_patience() / 2)
+        Some(self.began + self.timers.forward_timeout() / 2)
     }
 
     /// Notes that a probe has ended without a reply.

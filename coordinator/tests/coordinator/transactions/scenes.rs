@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use rondo_coordinator::transaction::{
-    Call, Cause, Line, Manner, Obstacles, Progress, Reply, Resolution, Terms, Transaction, TransactionAnswer,
+    AbortPolicy, Call, Cause, Line, Obstacles, Progress, Reply, Resolution, Terms, Transaction, TransactionAnswer,
     TransactionRequest, TransactionResult, TransactionStep, VALIDATIONS_MAX, Waiter,
 };
 use rondo_coordinator::{Failure, Outcome};
@@ -183,7 +183,7 @@ fn the_age_of_a_primary_counts_from_when_it_was_laid() {
         let lock = registers.rows[key].intent().unwrap().lock.clone();
         let mut is_resolved = |limit_us| {
             let (mut resolution, mut progress) =
-                Resolution::start(&KEYS[key], &lock, Manner::AbortingBelow { laid_us: limit_us, attempt: 0 });
+                Resolution::start(&KEYS[key], &lock, AbortPolicy::AbortingBelow { laid_us: limit_us, attempt: 0 });
             while let Progress::Ask(calls) = progress {
                 progress = resolution.on_replies(&Vec::from_iter(calls.iter().map(|call| registers.carry_out(call))));
             }

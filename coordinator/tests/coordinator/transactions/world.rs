@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use rondo_coordinator::transaction::{
-    Call, Cause, Line, Manner, Moment, Obstacle, Obstacles, Progress, Reply, Resolution, Terms, Transaction,
+    AbortPolicy, Call, Cause, Line, Moment, Obstacle, Obstacles, Progress, Reply, Resolution, Terms, Transaction,
     TransactionAnswer, TransactionRequest, TransactionResult, TransactionStep,
 };
 use rondo_coordinator::{Failure, Outcome, RegisterAnswer};
@@ -128,7 +128,7 @@ impl Task {
                     self.reply = Some(met);
                     return;
                 }
-                let (resolution, progress) = Resolution::start(&self.call.key, &lock, Manner::Patient);
+                let (resolution, progress) = Resolution::start(&self.call.key, &lock, AbortPolicy::Patient);
                 self.met_at = sequence;
                 (met, may_pass, resolution, progress)
             }
@@ -306,7 +306,7 @@ impl World {
 
     fn sweep(&mut self, key: usize) {
         let lock = self.registers.rows[key].intent().unwrap().lock.clone();
-        let (mut resolution, mut progress) = Resolution::start(&KEYS[key], &lock, Manner::Aborting);
+        let (mut resolution, mut progress) = Resolution::start(&KEYS[key], &lock, AbortPolicy::Aborting);
         while let Progress::Ask(calls) = progress {
             progress = resolution.on_replies(&Vec::from_iter(calls.iter().map(|call| self.registers.carry_out(call))));
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rondo_gossip::health::limits::{ALERT_INTERVAL, Limits};
-use rondo_gossip::health::{Action, DiskSample, Echo, Monitor, PeerSample, ProbeAnswer, Sample, Verdict, Work};
+use rondo_gossip::health::{Action, DiskSample, Echo, Monitor, PeerSample, ProbeResult, Sample, Verdict, Work};
 use rondo_ring::{ClusterVersion, NodeId};
 
 pub(super) const THIS: NodeId = NodeId(0);
@@ -42,7 +42,7 @@ pub(super) struct World {
     /// All actions so far.
     pub(super) actions: Vec<Action>,
     /// What is on its way, with the time of its arrival.
-    answers: Vec<(Duration, ProbeAnswer)>,
+    answers: Vec<(Duration, ProbeResult)>,
     echoes: Vec<(Duration, Echo)>,
 }
 
@@ -123,7 +123,7 @@ impl World {
                     Work::Answer => (ms(1), None),
                     Work::Sync => (peer.sync_time, Some(peer.is_full)),
                 };
-                self.answers.push((probe.sent_at + took, ProbeAnswer { probe, took: Some(took), is_full }));
+                self.answers.push((probe.sent_at + took, ProbeResult { probe, took: Some(took), is_full }));
             }
             Action::Echo(echo) if self.peers[&echo.node].answers => {
                 let peer = self.peers[&echo.node];

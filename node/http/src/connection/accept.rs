@@ -52,7 +52,7 @@ pub async fn accept(
 
                 match source {
                     PermitSource::Free => {}
-                    PermitSource::ReplacedIdle => http.counters.sent_away(),
+                    PermitSource::ReplacedIdle => http.counters.idle_connection_replaced(),
                     PermitSource::DisplacedBusy => http.counters.displaced(),
                 }
                 hand_over(stream, permit, &mut dispatch);

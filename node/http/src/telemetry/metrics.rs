@@ -234,7 +234,7 @@ impl HttpCounters {
     }
 
     /// Counts an idle connection that was closed to make room for a new one.
-    pub(crate) fn sent_away(&self) {
+    pub(crate) fn idle_connection_replaced(&self) {
         self.connections_sent_away_total.fetch_add(1, Ordering::Relaxed);
     }
 

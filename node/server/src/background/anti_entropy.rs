@@ -81,7 +81,7 @@ pub struct AntiEntropy {
     pub(super) job_limits: JobLimits,
     /// The number of rounds that are moving data.
     moving_rounds: AtomicUsize,
-    /// What the last [`round_about`](Self::round_about) with each peer found.
+    /// What the last [`run_complete_round`](Self::run_complete_round) with each peer found.
     complete_rounds: Mutex<BTreeMap<NodeId, LastCompleteRound>>,
     /// The runtime of the control thread, which owns all connections for background work.
     pub(crate) control: tokio::runtime::Handle,
@@ -123,7 +123,7 @@ pub struct RepairStatus {
 }
 
 /// The components that an [`AntiEntropy`] needs.
-pub(crate) struct ExchangeParts {
+pub(crate) struct AntiEntropyParts {
     /// Options of anti-entropy.
     pub(crate) options: AntiEntropyOptions,
     /// Id of this node.
@@ -144,8 +144,8 @@ pub(crate) struct ExchangeParts {
 
 impl AntiEntropy {
     /// Creates the driver, which is idle until [`run`](Self::run) is called. Call this on the control thread.
-    pub(crate) fn new(parts: ExchangeParts) -> Arc<Self> {
-        let ExchangeParts { options, node, store, peers, membership, buckets, clock, latencies } = parts;
+    pub(crate) fn new(parts: AntiEntropyParts) -> Arc<Self> {
+        let AntiEntropyParts { options, node, store, peers, membership, buckets, clock, latencies } = parts;
 
         Arc::new(Self {
             schedule: Mutex::new(Schedule::new(node, options.clone())),
@@ -333,7 +333,7 @@ impl AntiEntropy {
 
     /// Runs a *complete* round with another replica of these partitions. If it succeeds, this node has everything that
     /// the peer had in them. Reaping and backups rely on that. Returns `None` before this node serves requests.
-    pub(crate) async fn round_about(&self, peer: NodeId, partitions: Vec<PartitionId>) -> Option<RoundOutcome> {
+    pub(crate) async fn run_complete_round(&self, peer: NodeId, partitions: Vec<PartitionId>) -> Option<RoundOutcome> {
         let view = self.view()?;
         let configuration = self.configuration(&view);
 

@@ -161,7 +161,7 @@ pub(crate) enum Question {
     Snapshot(u64, SnapshotStep),
     /// Like `PageWithout`, with the registers of the snapshot with this id.
     PageOfSnapshot(PartitionId, PageRequest, Vec<String>, u64),
-    /// Asks for rows of the snapshot with this id. The response is an `Option<Differing>`.
+    /// Asks for rows of the snapshot with this id. The response is an `Option<DifferingRows>`.
     SnapshotRows(u64, Vec<snapshot::rows::WantedRow>),
 }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rondo_coordinator::transaction::{Call, Manner, Progress};
+use rondo_coordinator::transaction::{AbortPolicy, Call, Progress};
 use rondo_coordinator::{Now, RegisterAnswer};
 use rondo_host::spawn_blocking;
 use rondo_ring::ClusterVersion;
@@ -20,7 +20,7 @@ use rondo_storage::versions::intent::Serial;
 
 use crate::base::workers::Worker;
 use crate::request::drive::Driver;
-use crate::request::transaction::{Caller, Errand};
+use crate::request::transaction::{CallContext, Caller};
 
 /// The pause between two sweeps.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -146,7 +146,7 @@ fn is_replica_of(driver: &Driver, key: &Key) -> bool {
 async fn resolve(driver: &Arc<Driver>, key: &Key, serial: Serial, deadline: Now) -> bool {
     // The local copy may be out of date, or have a version that no majority has accepted, so the key is read from its
     // leader first. With `Caller::Restore`, that works even in a bucket that refuses clients because it has lost data.
-    let mut errand = Errand { began: driver.clock.now(), deadline, trace: None, caller: Caller::Restore };
+    let mut errand = CallContext { began: driver.clock.now(), deadline, trace: None, caller: Caller::Restore };
     let Ok(RegisterAnswer::Read(read)) = driver.call(Call::read(key), &errand).await else { return false };
 
     let Some(intent) = read.object.intent().filter(|intent| intent.lock.serial == serial) else {
@@ -158,6 +158,6 @@ async fn resolve(driver: &Arc<Driver>, key: &Key, serial: Serial, deadline: Now)
     errand.caller = Caller::Client;
     reached("intents swept");
 
-    let progress = driver.resolve(key, &intent.lock, Manner::Aborting, &errand).await;
+    let progress = driver.resolve(key, &intent.lock, AbortPolicy::Aborting, &errand).await;
     matches!(progress, Progress::Resolved)
 }

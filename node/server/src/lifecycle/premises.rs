@@ -1,7 +1,7 @@
 //! The first step of a start, in which a node claims what it needs from its host: its secrets, its data directory and
 //! its ports.
 //!
-//! The binary calls [`Premises::take`], checks the directory with [`Premises::identify`], and passes the result to
+//! The binary calls [`HostResources::take`], checks the directory with [`HostResources::identify`], and passes the result to
 //! `Server::start`, which opens the store.
 
 use std::net::{SocketAddr, TcpListener};
@@ -27,14 +27,14 @@ pub(super) struct BoundAddresses {
 }
 
 /// What a node takes before it opens its store: its secrets, the data directory and the ports.
-pub struct Premises {
+pub struct HostResources {
     pub(super) credentials: Arc<Credentials>,
     pub(super) directory: Arc<DataDirectory>,
     pub(super) client: TcpListener,
     pub(super) peer: TcpListener,
 }
 
-impl Premises {
+impl HostResources {
     /// Locks the directory and binds the ports. No connection is accepted yet.
     pub fn take(settings: &Settings) -> Result<Self, ServerError> {
         let credentials = Arc::new(Credentials::load(settings)?);

@@ -33,7 +33,7 @@ use crate::control::PeerControl;
 use crate::error::ServerError;
 use crate::lifecycle::credentials::Credentials;
 use crate::lifecycle::join::Joining;
-use crate::lifecycle::premises::{BoundAddresses, Premises};
+use crate::lifecycle::premises::{BoundAddresses, HostResources};
 use crate::lifecycle::restores::Restores;
 use crate::membership::{ProcessEnd, successor};
 use crate::observe::overview::ClientRequests;
@@ -103,14 +103,14 @@ impl Server {
     ///
     /// `latencies` and `requests` read the HTTP server's measurements of its clients.
     pub fn start(
-        premises: Premises,
+        premises: HostResources,
         settings: Settings,
         registry: &Metrics,
         latencies: ClientLatencies,
         requests: ClientRequests,
     ) -> Result<(Self, Ports), ServerError> {
         let clock = Clock::start();
-        let Premises { credentials, directory, client, peer } = premises;
+        let HostResources { credentials, directory, client, peer } = premises;
         let bound = BoundAddresses { client: client.local_addr()?, peer: peer.local_addr()? };
         let store = open_store(&directory, &settings)?;
 

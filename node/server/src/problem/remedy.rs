@@ -4,7 +4,7 @@
 //! sentence. It has no final full stop. The main function is one table, in which the first arm that matches wins.
 
 use rondo_antientropy::Delay;
-use rondo_coordinator::Holdup;
+use rondo_coordinator::WaitReason;
 
 use super::sentence::zone_in_words;
 use super::{Absence, Audience, MoveBlocker, NewNodes, Problem, Room, Shortage, Subject, UNSET_ZONE, WayOut};
@@ -36,7 +36,7 @@ impl Problem {
             Self::BucketConverting { bucket, written: None, .. } => {
                 format!("Wait, or reopen the bucket as it was: rondo bucket convert {} --cancel", bucket_arg(bucket))
             }
-            Self::BucketConverting { bucket, waits_for: Some(Holdup::Copy), .. } => format!(
+            Self::BucketConverting { bucket, waits_for: Some(WaitReason::Copy), .. } => format!(
                 "Bring back the nodes that had it. Or give up the remaining keys, and restore them from a backup: \
                  rondo bucket convert {} --cancel --accept-loss",
                 bucket_arg(bucket)

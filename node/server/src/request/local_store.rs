@@ -19,7 +19,8 @@ use rondo_ring::{Epoch, NodeId, ReplicationFactor};
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, EngineError};
 use rondo_storage::store::{
-    Change, Consulted, Found, IoMode, KeyHints, Proposal, Proposed, Store, StoreError, Stored, Updated, WriteCallback,
+    Change, Found, IoMode, KeyHints, MajorityRead, Proposal, Proposed, Store, StoreError, Stored, Updated,
+    WriteCallback,
 };
 use rondo_storage::versions::{ConcurrentDots, Dot, Round};
 use smallvec::SmallVec;
@@ -147,7 +148,7 @@ impl LocalStore {
     pub(crate) fn propose(
         &self,
         proposal: Proposal,
-        consulted: Option<Consulted>,
+        consulted: Option<MajorityRead>,
         planned: Epoch,
         may_begin: impl Fn() -> bool + Send + Sync + 'static,
         proposed: impl FnOnce(Result<Proposed, StoreError>) + Send + 'static,

@@ -138,7 +138,7 @@ impl Driver {
 
                     // After a setback, the leader may have failed for lack of time. As before a wake-up, it gets more
                     // time if the other replicas are no quicker.
-                    if matches!(&event, RegisterEvent::Reply { result: Ok(reply), .. } if reply.is_setback()) {
+                    if matches!(&event, RegisterEvent::Reply { result: Ok(reply), .. } if reply.may_have_timed_out()) {
                         self.with_measure(&view, |measure| register.compare(measure, now));
                     }
                     register.on_event(step, event, &view, now)

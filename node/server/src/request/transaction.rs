@@ -21,8 +21,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rondo_coordinator::transaction::{
-    Call, Cause, Line, Manner, Moment, READS_AT_ONCE, Reply, Terms, Transaction, TransactionAnswer, TransactionFailure,
-    TransactionRequest, TransactionResult, VALIDATIONS_MAX,
+    AbortPolicy, Call, Cause, Line, Moment, READS_AT_ONCE, Reply, Terms, Transaction, TransactionAnswer,
+    TransactionFailure, TransactionRequest, TransactionResult, VALIDATIONS_MAX,
 };
 use rondo_coordinator::{Failure, Outcome, RegisterAnswer, Trace};
 use rondo_ring::ClusterVersion;
@@ -39,7 +39,7 @@ use queues::{Queues, Turns};
 use resolving::span;
 use sizes::Sizes;
 
-pub(crate) use resolving::{Caller, Errand};
+pub(crate) use resolving::{CallContext, Caller};
 
 /// The time for each step that removes intents after the client has its response.
 const TIDYING_MAX: Duration = Duration::from_secs(5);
@@ -196,7 +196,8 @@ impl Driver {
     async fn coordinate(self: &Arc<Self>, admitted: AdmittedTransaction, turns: &Mutex<Turns>) {
         let AdmittedTransaction { request, cluster_version, trace, mut sizes, memory, client } = admitted;
         let only_reads = request.lines.iter().all(Line::reads);
-        let mut errand = Errand { began: self.clock.now(), deadline: request.deadline, trace, caller: Caller::Client };
+        let mut errand =
+            CallContext { began: self.clock.now(), deadline: request.deadline, trace, caller: Caller::Client };
 
         // This is `None` once the client has its response.
         let mut client = Some(client);
@@ -283,7 +284,7 @@ impl Driver {
     }
 
     /// Makes the calls of one step. If the rows are large, it makes only a few at a time.
-    async fn call_in_chunks(self: &Arc<Self>, calls: Vec<Call>, sizes: &Sizes, errand: &Errand) -> Vec<Reply> {
+    async fn call_in_chunks(self: &Arc<Self>, calls: Vec<Call>, sizes: &Sizes, errand: &CallContext) -> Vec<Reply> {
         let chunks = sizes.chunks(calls, |call| &call.key);
         if chunks.len() > 1 {
             reached("steps in chunks");
@@ -321,7 +322,7 @@ impl Driver {
         reads: Vec<Call>,
         sizes: &mut Sizes,
         memory: &Reservation,
-        errand: &Errand,
+        errand: &CallContext,
     ) -> Vec<Reply> {
         let replies = join_all(reads.iter().map(|read| self.call_resolving(read.clone(), errand))).await;
 
@@ -337,7 +338,12 @@ impl Driver {
     ///
     /// A deadline often passes in the middle of a step. Without this, other requests would wait for a coordinator that
     /// has given up, and then miss their own deadlines.
-    async fn remove_leftover_intents(self: &Arc<Self>, transaction: &Transaction, sizes: &Sizes, errand: &mut Errand) {
+    async fn remove_leftover_intents(
+        self: &Arc<Self>,
+        transaction: &Transaction,
+        sizes: &Sizes,
+        errand: &mut CallContext,
+    ) {
         for chunk in sizes.chunks(transaction.look_at_keys(), |read| &read.key) {
             for reads in chunk.chunks(READS_AT_ONCE) {
                 errand.deadline = self.clock.now() + TIDYING_MAX;
@@ -347,14 +353,14 @@ impl Driver {
     }
 
     /// Reads one key. If the transaction has left an intent there, resolves it as any other request could.
-    async fn remove_leftover_intent(self: &Arc<Self>, read: Call, transaction: &Transaction, errand: &Errand) {
+    async fn remove_leftover_intent(self: &Arc<Self>, read: Call, transaction: &Transaction, errand: &CallContext) {
         let key = read.key.clone();
         let Ok(RegisterAnswer::Read(read)) = self.call(read, errand).await else { return };
 
         if let Some(intent) = read.object.intent()
             && transaction.has_laid(intent)
         {
-            self.resolve(&key, &intent.lock, Manner::Aborting, errand).await;
+            self.resolve(&key, &intent.lock, AbortPolicy::Aborting, errand).await;
         }
     }
 }

@@ -28,7 +28,7 @@ use super::memtable::Snapshots;
 use super::row::{IoMode, ReadError};
 use super::signal::{BackgroundWork, Signal};
 use super::space::{Room, Space};
-use crate::{EngineError, EngineOptions, FlushObserver, Keyspace, PinnedObjects, Scanned, Summarize};
+use crate::{EngineError, EngineOptions, FlushObserver, Keyspace, PinnedObjects, Summarize, ValueOrSummary};
 
 /// How often a reader spins while it waits for a batch to be published, before it yields its CPU to the writer.
 const SPINS_BEFORE_YIELD: u32 = 64;
@@ -196,11 +196,11 @@ impl Core {
     }
 
     /// Like [`get`](Self::get) of an object, but returns the summary of a large value.
-    pub(super) fn get_summary(&self, key: &[u8], mode: IoMode) -> Result<Option<Scanned>, ReadError> {
+    pub(super) fn get_summary(&self, key: &[u8], mode: IoMode) -> Result<Option<ValueOrSummary>, ReadError> {
         let contents = self.catalogue.now();
         if let Some(version) = contents.get_from_memtables(Keyspace::Objects, key) {
             self.wait_until_published(version.sequence);
-            return Ok(version.value.map(Scanned::Value));
+            return Ok(version.value.map(ValueOrSummary::Value));
         }
 
         match contents.tables[Keyspace::Objects as usize].get(key, mode)? {

@@ -166,7 +166,7 @@ impl LogShared {
     }
 
     /// Removes the next segment and the spares when the engine is closed.
-    pub(super) fn give_up_unused(&self) {
+    pub(super) fn remove_unused_files(&self) {
         // Dropping a `NewSegment` removes its file.
         self.next.lock().segment = None;
         self.spares.shrink_to(0);

@@ -11,7 +11,7 @@ use super::contents::{Contents, prefetch};
 use super::levels::Levels;
 use super::row::{IoMode, ReadError, Row};
 use super::values::Values;
-use crate::{Keyspace, Replay, ReplayedRow, Scanned};
+use crate::{Keyspace, Replay, ReplayedRow, ValueOrSummary};
 
 /// The number of rows that one prefetch covers.
 const PREFETCHED_ROWS: usize = 256;
@@ -59,7 +59,7 @@ impl ReplayedRows {
     }
 
     /// Returns the value that the tables have for a key, or its summary if it is large.
-    fn in_tables(&self, key: &[u8]) -> Result<Option<Scanned>, ReadError> {
+    fn in_tables(&self, key: &[u8]) -> Result<Option<ValueOrSummary>, ReadError> {
         match self.levels.get(key, IoMode::Blocking)? {
             Some(row) => self.values.summary(row, IoMode::Blocking),
             None => Ok(None),

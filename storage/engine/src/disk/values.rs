@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::row::{IoMode, ReadError, Row};
 use super::table::{BlockHandle, Table, TableInfo};
-use crate::{Scanned, SizeInSummary};
+use crate::{SizeInSummary, ValueOrSummary};
 
 /// Values of this size and more are kept apart. A smaller one would gain little, and cost a second read.
 pub(super) const APART_BYTES_MIN: usize = 2 << 10;
@@ -185,18 +185,18 @@ impl Values {
     }
 
     /// Like [`read`](Self::read), but returns the summary if there is one.
-    pub(super) fn summary(&self, row: Row, mode: IoMode) -> Result<Option<Scanned>, ReadError> {
+    pub(super) fn summary(&self, row: Row, mode: IoMode) -> Result<Option<ValueOrSummary>, ReadError> {
         // The summary of a lost value must not be used. This node's Merkle tree would then equal those of the other
         // replicas, and they would not send the value again.
         if let Some((reference, summary)) = Reference::of(&row)?
             && !summary.is_empty()
             && self.is_presumed_intact(&row.key, reference)
         {
-            return Ok(Some(Scanned::Summary(summary)));
+            return Ok(Some(ValueOrSummary::Summary(summary)));
         }
 
         let value = self.read(row, mode)?;
-        Ok(value.map(Scanned::Value))
+        Ok(value.map(ValueOrSummary::Value))
     }
 
     /// Returns the table that has the value now.

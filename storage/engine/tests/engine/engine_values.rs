@@ -10,7 +10,7 @@ use crate::small_disk::SmallDisk;
 use bytes::Bytes;
 use rondo_ring::Random;
 use rondo_storage_engine::{
-    Batch, DiskEngine, Durability, Engine, EngineError, EngineOptions, Keyspace, Order, Scanned, Write,
+    Batch, DiskEngine, Durability, Engine, EngineError, EngineOptions, Keyspace, Order, ValueOrSummary, Write,
 };
 
 const LARGE: usize = 3_000;
@@ -99,7 +99,7 @@ impl Subject {
 
     fn summaries(&self) -> usize {
         let rows = self.engine.scan_summaries(b"", None, usize::MAX).unwrap();
-        rows.iter().filter(|(_, scanned)| matches!(scanned, Scanned::Summary(_))).count()
+        rows.iter().filter(|(_, scanned)| matches!(scanned, ValueOrSummary::Summary(_))).count()
     }
 
     /// Gives up all damage, as the store does, until every row can be read.
@@ -123,8 +123,14 @@ fn check(engine: &DiskEngine, model: &BTreeMap<Bytes, Bytes>) {
     for ((key, value), (_, scanned)) in rows().zip(summaries) {
         assert_eq!(engine.get(Keyspace::Objects, &key).unwrap().as_ref(), Some(&value));
         let alone = engine.get_summary(&key).unwrap().unwrap();
-        assert!(alone == Scanned::Value(value.clone()) || alone == Scanned::Summary(value.slice(..SUMMARY_BYTES)));
-        assert!(scanned == Scanned::Value(value.clone()) || scanned == Scanned::Summary(value.slice(..SUMMARY_BYTES)));
+        assert!(
+            alone == ValueOrSummary::Value(value.clone())
+                || alone == ValueOrSummary::Summary(value.slice(..SUMMARY_BYTES))
+        );
+        assert!(
+            scanned == ValueOrSummary::Value(value.clone())
+                || scanned == ValueOrSummary::Summary(value.slice(..SUMMARY_BYTES))
+        );
     }
 }
 

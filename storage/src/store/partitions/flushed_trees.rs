@@ -24,7 +24,7 @@ use smallvec::SmallVec;
 use super::digests::{self, SavedLeaves};
 use super::merkle::{ReplacedRow, Trees};
 use super::summary::Summary;
-use crate::engine::{Durability, Engine, FlushObserver, Keyspace, Replay, ReplayedRow, Scanned, Write};
+use crate::engine::{Durability, Engine, FlushObserver, Keyspace, Replay, ReplayedRow, ValueOrSummary, Write};
 use crate::store::DirectoryError;
 use crate::store::directory::files;
 
@@ -272,7 +272,7 @@ fn replay_row(trees: &Trees, ReplayedRow { key, before, after }: ReplayedRow) {
 
     // The order of writes only matters while a tree is being scanned, and none is during a replay.
     let order = 0;
-    match after.map(Scanned::Value) {
+    match after.map(ValueOrSummary::Value) {
         None => trees.written(token, &key, order, replaced, None, &[]),
         Some(scanned) if let Some(summary) = Summary::of(&scanned) => {
             trees.written(token, &key, order, replaced, Some(summary.digest), &summary.counters);

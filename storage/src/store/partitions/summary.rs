@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 
-use crate::engine::Scanned;
+use crate::engine::ValueOrSummary;
 use crate::store::rows::index::{Counters, counters_of};
 use crate::versions::{ActorId, Object};
 
@@ -82,10 +82,10 @@ pub(in crate::store) enum Content {
 
 impl Summary {
     /// `None` if the row is damaged.
-    pub(in crate::store) fn of(scanned: &Scanned) -> Option<Self> {
+    pub(in crate::store) fn of(scanned: &ValueOrSummary) -> Option<Self> {
         match scanned {
-            Scanned::Value(envelope) => Self::of_envelope(envelope),
-            Scanned::Summary(bytes) => Self::decode(bytes),
+            ValueOrSummary::Value(envelope) => Self::of_envelope(envelope),
+            ValueOrSummary::Summary(bytes) => Self::decode(bytes),
         }
     }
 
@@ -157,7 +157,7 @@ mod tests {
         for digits in hex.lines().filter(|line| !line.starts_with('#')) {
             let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
             let envelope: Bytes = (0..digits.len()).step_by(2).map(byte).collect();
-            let whole = Summary::of(&Scanned::Value(envelope.clone())).unwrap();
+            let whole = Summary::of(&ValueOrSummary::Value(envelope.clone())).unwrap();
             for summarize in [summarize, summarize_with_head] {
                 assert_eq!(Summary::decode(&summarize(&envelope, usize::MAX).unwrap().into()).as_ref(), Some(&whole));
                 assert_eq!(summarize(&envelope.slice(1..), usize::MAX), None);

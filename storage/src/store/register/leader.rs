@@ -5,7 +5,7 @@
 //! have written a later version. So the *first touch* of a key in a round takes two calls (L2):
 //!
 //! 1. [`Registers::propose`] returns [`StoreError::FirstTouch`].
-//! 2. The coordinator reads the key from a majority, and calls `propose` again with the result, a [`Consulted`].
+//! 2. The coordinator reads the key from a majority, and calls `propose` again with the result, a [`MajorityRead`].
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use rondo_ring::Epoch;
 use rondo_simulation::mutant;
 use smallvec::SmallVec;
 
-use super::{Consulted, LocalCopy, Proposal, Proposed};
+use super::{LocalCopy, MajorityRead, Proposal, Proposed};
 use crate::store::buckets::generations::Writer;
 use crate::store::facts::KeyKnowledge;
 use crate::store::rows::index::{IndexChange, IndexEntries};
@@ -28,7 +28,7 @@ use crate::versions::{ActorId, Dot, Object, Round};
 /// What the leader knows when it touches a key for the first time in its round.
 #[derive(Clone, Copy)]
 struct FirstTouch<'a> {
-    consulted: &'a Consulted,
+    consulted: &'a MajorityRead,
     /// The digest of the leader's own copy. `None` if it has none.
     own_digest: Option<u64>,
 }
@@ -50,7 +50,7 @@ impl Registers<'_> {
     pub fn propose(
         &self,
         proposal: &Proposal,
-        consulted: Option<&Consulted>,
+        consulted: Option<&MajorityRead>,
         planned: Epoch,
         mode: IoMode,
         claim: impl FnOnce() -> Option<WriteCallback>,

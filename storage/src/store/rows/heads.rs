@@ -10,7 +10,7 @@ use rondo_ring::Epoch;
 use rondo_simulation::reached;
 
 use crate::Key;
-use crate::engine::{EngineError, Scanned};
+use crate::engine::{EngineError, ValueOrSummary};
 use crate::store::partitions::summary::{Head, Summary};
 use crate::store::write::KeyAccess;
 use crate::store::{IoMode, Store, StoreCore, StoreError, Stored};
@@ -78,11 +78,11 @@ impl StoreCore {
         };
 
         match scanned {
-            Ok(Some(Scanned::Summary(summary))) => match extract(&summary) {
+            Ok(Some(ValueOrSummary::Summary(summary))) => match extract(&summary) {
                 Some(extracted) => Some(Found::InSummary(extracted)),
                 None => self.row(key, mode).map(Found::Row),
             },
-            Ok(Some(Scanned::Value(envelope))) => {
+            Ok(Some(ValueOrSummary::Value(envelope))) => {
                 self.recovery.troubled.note_read(&self.siblings, key, &envelope);
                 Some(Found::Row(Ok(Some(envelope))))
             }

@@ -113,7 +113,7 @@ fn a_row_is_not_reaped_while_it_has_an_intent() {
     assert_eq!((store.stored(&pear), locked_keys(&store)), (Stored::Missing, vec![]));
     let commit = proposal(&pear, step(serial, Action::Commit(Vec::new())));
     assert_eq!(decide(&store, &commit, 1, None).outcome, RegisterOutcome::Intent(IntentAnswer::Gone));
-    let consulted = Consulted { round: Round(1), greatest: None, agree_with: None };
+    let consulted = MajorityRead { round: Round(1), greatest: None, agree_with: None };
     let repeated = propose(&store, &Proposal { attempted_after: Some(0), ..commit }, Some(&consulted));
     assert_eq!(repeated.unwrap_err(), StoreError::OutcomeForgotten, "its receipt could have gone with the row");
 }

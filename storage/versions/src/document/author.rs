@@ -1,7 +1,7 @@
 //! The circumstances of a write to a document, which the caller gathers and passes in with the edit.
 //!
 //! The [`Author`] is the storage instance that carries out the write: its dots, its clock and its client's context. The
-//! [`Footing`] is what the author may assume about the other replicas.
+//! [`ReplicaAssumptions`] is what the author may assume about the other replicas.
 //!
 //! Each write takes two dots. The first is for its fields. The second is for its *head*, the entry that stands for the
 //! write as a whole and holds the document's TTL.
@@ -66,7 +66,7 @@ impl<'a> Author<'a> {
 
 /// What an [`Author`] can rely on in the other replicas. The default is nothing.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Footing {
+pub struct ReplicaAssumptions {
     /// Whether the cluster has version 8, in which an ambiguous write is refused instead of guessed. The author's head
     /// must then directly follow its dot, and receipts are kept in the row instead of among the entries.
     pub is_exact: bool,

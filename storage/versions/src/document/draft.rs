@@ -24,7 +24,7 @@ use super::entries::{self, Entries, Entry, Kind, varints};
 use super::head::fields_dot;
 use super::life::Life;
 use super::seen_fields::SeenFields;
-use super::{Action, Author, DocumentError, Edit, Fields, Footing, Path, path, shown};
+use super::{Action, Author, DocumentError, Edit, Fields, Path, ReplicaAssumptions, path, shown};
 use crate::{CausalContext, Metadata, Object, Receipts, envelope};
 
 /// How many entries of [`Kind::Object`] a write leaves at one path. Each concurrent creation of the object adds one.
@@ -37,7 +37,7 @@ pub(super) struct Draft<'a> {
     /// Tells which of `held` are current at the time of the write, and which have expired.
     pub(super) life: &'a Life,
     pub(super) author: &'a Author<'a>,
-    pub(super) footing: Footing,
+    pub(super) footing: ReplicaAssumptions,
     edit: &'a Edit,
     pub(super) seen_fields: &'a SeenFields,
     receipts: Receipts,
@@ -76,7 +76,7 @@ impl<'a> Draft<'a> {
         edit: &'a Edit,
         seen_fields: &'a SeenFields,
         author: &'a Author<'a>,
-        footing: Footing,
+        footing: ReplicaAssumptions,
     ) -> Self {
         // Every replica has seen the stable writes, so only the rest of the client's context can be missing here.
         let mut unsettled = author.seen.cloned().unwrap_or_default();

@@ -65,7 +65,7 @@ pub(super) struct Lineage {
     pub(super) previous: u64,
     /// The expiry that it would have set if it had created the document.
     pub(super) own_expires_us: u64,
-    /// All replicas had seen every TTL that was set before this time ([`agreed_us`](super::Footing::agreed_us)).
+    /// All replicas had seen every TTL that was set before this time ([`agreed_us`](super::ReplicaAssumptions::agreed_us)).
     pub(super) agreed_us: u64,
 }
 

@@ -16,7 +16,7 @@ use super::entries::{Entries, Entry, Kind};
 use super::head::fields_dot;
 use super::life::Life;
 use super::seen_fields::SeenFields;
-use super::{Action, Author, Document, DocumentError, Edit, FIELDS_MAX, Footing, duplicates, merge, shown};
+use super::{Action, Author, Document, DocumentError, Edit, FIELDS_MAX, ReplicaAssumptions, duplicates, merge, shown};
 use crate::wire::Length;
 use crate::{CausalContext, Dot, Object, Receipt};
 
@@ -37,7 +37,7 @@ impl Object {
     /// Applies a client's edit to a document, or to an empty object, in the form of cluster version 7. Returns the
     /// context for the response (V6). After an error the object is unchanged.
     pub fn edit(&mut self, edit: &Edit, author: &Author<'_>) -> Result<CausalContext, DocumentError> {
-        self.edit_on(edit, author, Footing::default()).map(|(context, _)| context)
+        self.edit_on(edit, author, ReplicaAssumptions::default()).map(|(context, _)| context)
     }
 
     /// Like [`edit`](Self::edit), for any cluster version. Also returns the receipt that the row needs if the request
@@ -46,7 +46,7 @@ impl Object {
         &mut self,
         edit: &Edit,
         author: &Author<'_>,
-        footing: Footing,
+        footing: ReplicaAssumptions,
     ) -> Result<(CausalContext, Receipt), DocumentError> {
         assert!(author.dot.actor == author.head.actor && author.dot < author.head, "the head follows the fields");
         assert!(!footing.is_exact || fields_dot(author.head) == author.dot, "a receipt names both dots");
@@ -89,7 +89,7 @@ impl Object {
         edit: &Edit,
         seen_fields: &SeenFields,
         author: &Author<'_>,
-        footing: Footing,
+        footing: ReplicaAssumptions,
     ) -> Result<PreparedWrite, DocumentError> {
         let held = self.entries_with_derived(author.dot);
         let held = held.to_vec();

@@ -5,7 +5,7 @@
 //! builds the response.
 
 use super::{Facts, Refusal, RequestHistory};
-use crate::document::{Action, Author, Edit, Footing};
+use crate::document::{Action, Author, Edit, ReplicaAssumptions};
 use crate::{CausalContext, Change, Dot, Metadata, Object, Receipt, Receipts, Updated};
 
 /// How many receipts of its increments a node without a quorum keeps until all replicas have seen them.
@@ -68,7 +68,7 @@ pub(super) fn write(
         gone: &stable.gone,
         is_apart: Metadata::is_chosen_by_client(change.metadata.write_id) && facts.node.keeps_hints(),
     };
-    let footing = Footing {
+    let footing = ReplicaAssumptions {
         is_exact: facts.keeps_receipts(row),
         has_quorum: change.knows_quorum(),
         agreed_us: stable.expired_us,

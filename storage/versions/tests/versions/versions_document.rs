@@ -7,7 +7,7 @@ mod races;
 mod replicas;
 
 use rondo_ring::Random;
-use rondo_storage_versions::document::{Action, Author, Edit, Fields, Footing, Path};
+use rondo_storage_versions::document::{Action, Author, Edit, Fields, Path, ReplicaAssumptions};
 use rondo_storage_versions::{ActorId, CausalContext, Dot, Metadata, Object};
 use serde_json::Value;
 
@@ -23,7 +23,7 @@ fn add(name: &str) -> Edit {
 fn edited(object: &Object, (actor, counter): (u64, u64), edit: &Edit, expires_us: u64) -> Object {
     let (mut object, metadata, stable) = (object.clone(), Metadata::default(), CausalContext::default());
     let author = Author { expires_us, ..Author::new(Dot { actor: ActorId(actor), counter }, &metadata, &stable) };
-    object.edit_on(edit, &author, Footing { is_exact: true, ..Footing::default() }).unwrap();
+    object.edit_on(edit, &author, ReplicaAssumptions { is_exact: true, ..ReplicaAssumptions::default() }).unwrap();
     object
 }
 

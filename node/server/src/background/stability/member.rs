@@ -52,7 +52,7 @@ impl AntiEntropy {
         // The round is a task of its own, so it goes on if the leader stops waiting. The next one then has less to do.
         let round = self.control.spawn(rondo_host::task(async move {
             let _permit = permit;
-            anti_entropy.round_about(peer, partitions).await
+            anti_entropy.run_complete_round(peer, partitions).await
         }));
 
         let Ok(Some(outcome)) = round.await else { return false };

@@ -18,7 +18,7 @@ use rondo_storage::store::{DataDirectory, Store};
 use tokio::sync::watch;
 
 use super::OpenedNode;
-use crate::background::anti_entropy::{AntiEntropy, ClientLatencies, ExchangeParts};
+use crate::background::anti_entropy::{AntiEntropy, AntiEntropyParts, ClientLatencies};
 use crate::background::backup::{BackupParts, Backups};
 use crate::background::regions::RegionWatch;
 use crate::background::scrub::Scrubber;
@@ -109,7 +109,7 @@ impl CoreParts {
     }
 
     fn create_anti_entropy(&self, settings: &Settings, latencies: ClientLatencies) -> Arc<AntiEntropy> {
-        AntiEntropy::new(ExchangeParts {
+        AntiEntropy::new(AntiEntropyParts {
             options: settings.anti_entropy.clone(),
             node: self.directory.node(),
             store: self.store.clone(),

@@ -184,7 +184,7 @@ impl<M: Machine> RunningMachine<M> {
         }
 
         // A setback is a reply which says that the other node may have failed the request for lack of time.
-        if matches!(&event, Event::Reply { result: Ok(reply), .. } if reply.is_setback()) {
+        if matches!(&event, Event::Reply { result: Ok(reply), .. } if reply.may_have_timed_out()) {
             self.compare_replicas();
         }
         if self.driver.drain.is_drained() {

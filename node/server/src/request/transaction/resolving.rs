@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rondo_coordinator::transaction::{Call, Manner, Obstacle, Obstacles, Progress, Reply, Resolution, Waiter};
+use rondo_coordinator::transaction::{AbortPolicy, Call, Obstacle, Obstacles, Progress, Reply, Resolution, Waiter};
 use rondo_coordinator::{Failure, Now, Origin, Outcome, RegisterAnswer, RegisterRequest, Trace};
 use rondo_ring::View;
 use rondo_simulation::{mutant, reached};
@@ -47,7 +47,7 @@ enum OnUndecided {
 }
 
 /// What all calls for one client request have in common. A *call* is a request on a single register.
-pub(crate) struct Errand {
+pub(crate) struct CallContext {
     pub(crate) began: Now,
     pub(crate) deadline: Now,
     pub(crate) trace: Option<Arc<Trace>>,
@@ -75,12 +75,12 @@ impl Driver {
         }
 
         // The loop is boxed, so that the future of every other request stays small.
-        let errand = Errand { began: self.clock.now(), deadline: request.deadline, trace, caller };
+        let errand = CallContext { began: self.clock.now(), deadline: request.deadline, trace, caller };
         Box::pin(self.resolve_and_retry(answered, request, OnUndecided::Wait, None, &errand)).await
     }
 
     /// Makes a call of a transaction, and resolves the intents that are in its way.
-    pub(super) async fn call_resolving(self: &Arc<Self>, call: Call, errand: &Errand) -> Reply {
+    pub(super) async fn call_resolving(self: &Arc<Self>, call: Call, errand: &CallContext) -> Reply {
         let Call { waits, is_held, precedence, .. } = call;
         let on_undecided = if waits { OnUndecided::Wait } else { OnUndecided::GiveUp };
 
@@ -114,7 +114,7 @@ impl Driver {
         mut request: RegisterRequest,
         on_undecided: OnUndecided,
         precedence: Option<u64>,
-        errand: &Errand,
+        errand: &CallContext,
     ) -> Answered<RegisterAnswer> {
         let is_read = !request.operation.writes();
         if !is_read && on_undecided == OnUndecided::Wait {
@@ -133,11 +133,11 @@ impl Driver {
 
             // The manner says what to do if the primary is undecided. Without one, the primary is not asked this time.
             let manner = match on_undecided {
-                _ if may_pass => Some(Manner::Patient),
+                _ if may_pass => Some(AbortPolicy::Patient),
                 OnUndecided::Wait => waiter.meet(&request.key, &lock, now, wall_us),
                 // The transaction may have waited for a dead coordinator, whose other intents it resolves concurrently.
                 OnUndecided::GiveUp if waiter.is_late(errand.began, now) => Some(waiter.by_age(wall_us)),
-                OnUndecided::GiveUp if matches!(lock.role, Role::Secondary(_)) => Some(Manner::Patient),
+                OnUndecided::GiveUp if matches!(lock.role, Role::Secondary(_)) => Some(AbortPolicy::Patient),
                 OnUndecided::GiveUp => None,
             };
             let progress = match manner {
@@ -179,7 +179,7 @@ impl Driver {
     ///
     /// The clocks of the nodes differ. At first the slowest one counts, so that no healthy transaction is aborted. Once
     /// the request has waited as long as any transaction may take, the fastest one does.
-    fn time_for_ages(&self, errand: &Errand) -> u64 {
+    fn time_for_ages(&self, errand: &CallContext) -> u64 {
         let clock = self.local.store().clock();
         let has_waited_long = self.clock.now() >= errand.began + self.patience();
 
@@ -187,7 +187,13 @@ impl Driver {
     }
 
     /// Resolves the intent that was met at this key, as far as its primary allows. Never returns [`Progress::Ask`].
-    pub(crate) async fn resolve(self: &Arc<Self>, key: &Key, lock: &Lock, manner: Manner, errand: &Errand) -> Progress {
+    pub(crate) async fn resolve(
+        self: &Arc<Self>,
+        key: &Key,
+        lock: &Lock,
+        manner: AbortPolicy,
+        errand: &CallContext,
+    ) -> Progress {
         let (mut resolution, mut progress) = Resolution::start(key, lock, manner);
         while let Progress::Ask(calls) = progress {
             let sizes = self.local_sizes(calls.iter().map(|call| &call.key));
@@ -219,7 +225,7 @@ impl Driver {
     }
 
     /// Makes a call, and leaves other intents as they are.
-    pub(crate) async fn call(self: &Arc<Self>, call: Call, errand: &Errand) -> Reply {
+    pub(crate) async fn call(self: &Arc<Self>, call: Call, errand: &CallContext) -> Reply {
         match self.request_for(call, errand) {
             Ok((request, view)) => self.register(request, view, errand.trace.clone()).await.result,
             Err(reply) => *reply,
@@ -228,7 +234,7 @@ impl Driver {
 
     /// Builds the request for a call. If the state of the bucket already determines the call's reply, no request is
     /// needed, and that reply is returned as the error.
-    fn request_for(&self, call: Call, errand: &Errand) -> Result<(RegisterRequest, Arc<View>), Box<Reply>> {
+    fn request_for(&self, call: Call, errand: &CallContext) -> Result<(RegisterRequest, Arc<View>), Box<Reply>> {
         let Call { key, operation, generation, was_attempted, .. } = call;
         let Some(view) = (self.newest_view)() else { return Err(Box::new(Err(Failure::Busy))) };
         let bucket = self.buckets.get(key.bucket());
@@ -266,7 +272,7 @@ impl Driver {
 
     /// Whether the operation must be refused because its bucket is lost. A primary that is missing from such a bucket
     /// may have committed.
-    fn is_closed_by_loss(&self, view: &View, key: &Key, operation: &Operation, errand: &Errand) -> bool {
+    fn is_closed_by_loss(&self, view: &View, key: &Key, operation: &Operation, errand: &CallContext) -> bool {
         if mutant("serves lost registers") {
             return false;
         }

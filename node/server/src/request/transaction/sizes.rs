@@ -17,7 +17,7 @@ use rondo_coordinator::{Now, RegisterAnswer};
 use rondo_storage::Key;
 use rondo_storage::store::IoMode;
 
-use super::{Caller, Errand};
+use super::{CallContext, Caller};
 use crate::base::budget::{Budget, Reservation};
 use crate::request::drive::Driver;
 
@@ -196,7 +196,7 @@ impl Driver {
     async fn sample(self: &Arc<Self>, sizes: &mut Sizes, deadline: Now) {
         let now = self.clock.now();
         let time_left = deadline.saturating_sub(now);
-        let errand = Errand { began: now, deadline: now + time_left / 4, trace: None, caller: Caller::Client };
+        let errand = CallContext { began: now, deadline: now + time_left / 4, trace: None, caller: Caller::Client };
 
         let spacing = sizes.unknown().count().div_ceil(SAMPLE_KEYS);
         let keys = Vec::from_iter(sizes.unknown().step_by(spacing).cloned());

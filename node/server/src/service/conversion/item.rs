@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rondo_coordinator::put::WriteRequest;
-use rondo_coordinator::{Bucket, ConsistencyLevel, Failure, Holdup, Origin, QuorumKind, RegisterRequest};
+use rondo_coordinator::{Bucket, ConsistencyLevel, Failure, Origin, QuorumKind, RegisterRequest, WaitReason};
 use rondo_simulation::mutant;
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
@@ -60,7 +60,7 @@ impl Item {
     }
 
     /// Writes the key to the converted bucket, which has this name and these properties.
-    pub(super) async fn write(&self, driver: &Arc<Driver>, name: &str, bucket: &Bucket) -> Result<(), Holdup> {
+    pub(super) async fn write(&self, driver: &Arc<Driver>, name: &str, bucket: &Bucket) -> Result<(), WaitReason> {
         let now_us = driver.local.store().clock().slowest_us();
         let mut change = match &self.value {
             Some(value) if !value.has_expired(now_us) => value.put(bucket, now_us).await?,
@@ -84,7 +84,7 @@ impl Item {
         change.metadata.write_id = Metadata::id_of_conversion(bucket.state.generation);
         change.attempt.inherited = self.requests.clone();
 
-        let key = Key::new(name, &self.key).map_err(|_| Holdup::Copy)?;
+        let key = Key::new(name, &self.key).map_err(|_| WaitReason::Copy)?;
         if bucket.is_linearizable() {
             return create_register(driver, &key, bucket, change).await;
         }
@@ -104,7 +104,7 @@ impl ItemValue {
     }
 
     /// The change that stores this value in the converted bucket.
-    async fn put(&self, bucket: &Bucket, now_us: u64) -> Result<Change, Holdup> {
+    async fn put(&self, bucket: &Bucket, now_us: u64) -> Result<Change, WaitReason> {
         let mut metadata = Metadata {
             content_type: self.content_type.clone(),
             content_encoding: self.content_encoding.clone(),
@@ -115,7 +115,7 @@ impl ItemValue {
         let mut edit = None;
         if bucket.holds_documents() {
             let json = self.bytes.clone();
-            let fields = aside(json.len(), move || Fields::of_document(&json)).await.map_err(|_| Holdup::Copy)?;
+            let fields = aside(json.len(), move || Fields::of_document(&json)).await.map_err(|_| WaitReason::Copy)?;
             edit = Some(Box::new(Edit::new(Action::Replace(fields))));
             metadata.content_type = "application/json".into();
         }
@@ -164,7 +164,12 @@ pub(super) fn plain_change(value: Option<Bytes>) -> Change {
 }
 
 /// Writes a key of an eventual bucket, with retries.
-pub(super) async fn write(driver: &Arc<Driver>, key: &Key, change: &Change, w: ConsistencyLevel) -> Result<(), Holdup> {
+pub(super) async fn write(
+    driver: &Arc<Driver>,
+    key: &Key,
+    change: &Change,
+    w: ConsistencyLevel,
+) -> Result<(), WaitReason> {
     // All attempts share one id, so that replicas recognise a retry. It is random unless the change has one.
     let write_id = match NonZeroU64::new(change.metadata.write_id) {
         Some(write_id) => write_id,
@@ -192,7 +197,7 @@ pub(super) async fn write(driver: &Arc<Driver>, key: &Key, change: &Change, w: C
 }
 
 /// Writes a register on the condition that it was never written.
-async fn create_register(driver: &Arc<Driver>, key: &Key, bucket: &Bucket, change: Change) -> Result<(), Holdup> {
+async fn create_register(driver: &Arc<Driver>, key: &Key, bucket: &Bucket, change: Change) -> Result<(), WaitReason> {
     let write_id = NonZeroU64::new(change.metadata.write_id).expect("invariant: the id of a conversion has its mark");
 
     // For a register, an empty context is the condition that the key has no version.

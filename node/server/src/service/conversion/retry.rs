@@ -1,6 +1,6 @@
 //! Retries the reads and writes of a conversion.
 //!
-//! A failed request is retried for a few seconds, with exponential backoff. After that, the caller gets a [`Holdup`],
+//! A failed request is retried for a few seconds, with exponential backoff. After that, the caller gets a [`WaitReason`],
 //! which says what the conversion would have to wait for. The runner then undoes the conversion, or, if it is too late
 //! for that, reports the holdup in the status and tries again.
 
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rondo_backoff::Backoff;
-use rondo_coordinator::{Failure, Holdup, Now};
+use rondo_coordinator::{Failure, Now, WaitReason};
 use rondo_ring::View;
 
 use crate::base::panics::vital;
@@ -23,7 +23,7 @@ const FIRST_PAUSE: Duration = Duration::from_millis(20);
 pub(super) const KEYS_AT_ONCE: usize = 256;
 
 /// Retries a request for a few seconds. `attempt` is called with the newest view, and the deadline of that attempt.
-pub(super) async fn retrying<T, F>(driver: &Driver, attempt: impl Fn(Arc<View>, Now) -> F) -> Result<T, Holdup>
+pub(super) async fn retrying<T, F>(driver: &Driver, attempt: impl Fn(Arc<View>, Now) -> F) -> Result<T, WaitReason>
 where
     F: Future<Output = Result<T, Failure>>,
 {
@@ -32,15 +32,15 @@ where
 
     loop {
         let pause = backoff.next_pause();
-        let view = (driver.newest_view)().ok_or(Holdup::Replicas)?;
+        let view = (driver.newest_view)().ok_or(WaitReason::Replicas)?;
         let deadline = driver.clock.now() + ATTEMPT_MAX;
 
         match vital(attempt(view, deadline)).await {
             Ok(response) => return Ok(response),
-            Err(Failure::LowDisk) => return Err(Holdup::Space),
+            Err(Failure::LowDisk) => return Err(WaitReason::Space),
             Err(failure) if driver.clock.now() + pause > until => {
                 tracing::debug!(?failure, "a request of a conversion has failed");
-                return Err(Holdup::Replicas);
+                return Err(WaitReason::Replicas);
             }
             Err(_) => tokio::time::sleep(pause).await,
         }

@@ -11,7 +11,7 @@
 //! any time. So `freeze`, `switch`, `open` and `end` change nothing and return false unless their caller is still the
 //! runner, and the conversion is still in the expected step.
 
-use rondo_coordinator::{Bucket, BucketState, Conversion, Extent, Holdup};
+use rondo_coordinator::{Bucket, BucketState, Conversion, Extent, WaitReason};
 use rondo_gossip::catalogue::{Entries, Writes};
 use rondo_ring::{NodeId, ReplicationFactor, Topology};
 use rondo_storage::store::ConversionStep;
@@ -84,7 +84,7 @@ pub(super) struct Progress {
     /// The pages and keys that have been written back.
     pub(super) filled: Extent,
     /// What the runner is waiting for, if its last attempt failed.
-    pub(super) obstacle: Option<Holdup>,
+    pub(super) obstacle: Option<WaitReason>,
 }
 
 /// What a runner knows once it has copied all values.

@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use rondo_api::conversions::RefusedKey;
-use rondo_coordinator::{Bucket, Conversion, Extent, Holdup, ListItem};
+use rondo_coordinator::{Bucket, Conversion, Extent, ListItem, WaitReason};
 use rondo_gossip::catalogue::Writes;
 use rondo_simulation::reached;
 use rondo_storage::store::ConversionStep;
@@ -120,7 +120,7 @@ impl Runner {
             let obstacle = match result {
                 Ok(()) => None,
                 // A member with a full disk only seems not to respond.
-                Err(Holdup::Replicas) if self.full_member().await.is_some() => Some(Holdup::Space),
+                Err(WaitReason::Replicas) if self.full_member().await.is_some() => Some(WaitReason::Space),
                 Err(holdup) => Some(holdup),
             };
             self.progress.lock().obstacle = obstacle;
@@ -266,10 +266,10 @@ impl Runner {
     }
 
     /// Writes the values back, and opens the bucket. Returns early if the catalogue has moved on.
-    async fn fill(&self, conversion: &Conversion) -> Result<(), Holdup> {
+    async fn fill(&self, conversion: &Conversion) -> Result<(), WaitReason> {
         let bucket = self.shared.buckets.get(&self.name);
         if !self.has_its_n(&bucket) {
-            return Err(Holdup::Resize);
+            return Err(WaitReason::Resize);
         }
 
         // Resume from whichever is further: this runner's last attempt, or the progress in the catalogue.
@@ -293,7 +293,7 @@ impl Runner {
         let node = self.shared.node;
         let now_us = self.now_us();
         let opening = self.edit(move |entry, writes| Ok(entry.open(id, node, now_us, writes)));
-        let has_opened = opening.await.map_err(|_| Holdup::Replicas)?;
+        let has_opened = opening.await.map_err(|_| WaitReason::Replicas)?;
 
         if has_opened {
             reached("conversions finished");
@@ -310,13 +310,13 @@ impl Runner {
     }
 
     /// Deletes the copy, and removes the conversion from the catalogue.
-    async fn clean(&self) -> Result<(), Holdup> {
+    async fn clean(&self) -> Result<(), WaitReason> {
         self.staging.clear().await?;
 
         let id = self.id;
         let node = self.shared.node;
         let ending = self.edit(move |entry, writes| Ok(entry.end(id, node, writes)));
-        ending.await.map(drop).map_err(|_| Holdup::Replicas)
+        ending.await.map(drop).map_err(|_| WaitReason::Replicas)
     }
 
     /// Publishes the progress. Never returns.

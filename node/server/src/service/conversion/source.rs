@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use rondo_api::conversions::RefusedKey;
 use rondo_coordinator::get::ReadRequest;
-use rondo_coordinator::{Bucket, ConsistencyLevel, Holdup, ListAnswer, ListItem, ListRequest, QuorumKind};
+use rondo_coordinator::{Bucket, ConsistencyLevel, ListAnswer, ListItem, ListRequest, QuorumKind, WaitReason};
 use rondo_storage::Key;
 use rondo_storage::versions::document::{Action, Edit, FIELDS_MAX, Fields};
 use rondo_storage::versions::{Conflict, Object};
@@ -183,7 +183,7 @@ pub(super) async fn list(
     r: ConsistencyLevel,
     now_us: u64,
     after: Option<String>,
-) -> Result<ListAnswer, Holdup> {
+) -> Result<ListAnswer, WaitReason> {
     let after = &after;
     retrying(driver, |view, deadline| async move {
         let request = ListRequest {
@@ -206,7 +206,7 @@ pub(super) async fn list(
 }
 
 /// Reads the object of a key in any bucket, with retries. This works while the bucket is closed to clients.
-pub(super) async fn read(driver: &Arc<Driver>, key: &Key, r: ConsistencyLevel) -> Result<Box<Object>, Holdup> {
+pub(super) async fn read(driver: &Arc<Driver>, key: &Key, r: ConsistencyLevel) -> Result<Box<Object>, WaitReason> {
     retrying(driver, |view, deadline| async move {
         let request = ReadRequest {
             key: key.clone(),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use rondo_coordinator::{ConsistencyLevel, Conversion, Holdup};
+use rondo_coordinator::{ConsistencyLevel, Conversion, WaitReason};
 use rondo_storage::Key;
 use rondo_storage::versions::Conflict;
 
@@ -33,7 +33,7 @@ impl Staging {
     }
 
     /// Stores a page on all its replicas, because it will be the only copy of its values.
-    pub(super) async fn write(&self, number: u64, items: &[Item]) -> Result<(), Holdup> {
+    pub(super) async fn write(&self, number: u64, items: &[Item]) -> Result<(), WaitReason> {
         let page = Bytes::from(encode(&items));
         let change = plain_change(Some(page));
         let key = self.key(&number.to_string());
@@ -42,21 +42,21 @@ impl Staging {
 
     /// Reads a page. One replica is normally enough, because all of them have stored the page, and it never changes. If
     /// that replica lacks the page, a majority is asked.
-    pub(super) async fn read(&self, number: u64) -> Result<Vec<Item>, Holdup> {
+    pub(super) async fn read(&self, number: u64) -> Result<Vec<Item>, WaitReason> {
         let key = self.key(&number.to_string());
 
         for r in [ConsistencyLevel::Count(1), ConsistencyLevel::Quorum] {
             let object = source::read(&self.driver, &key, r).await?;
             if let Some(page) = object.siblings.iter().find_map(|version| version.value.as_ref()) {
-                return postcard::from_bytes(page).map_err(|_| Holdup::Copy);
+                return postcard::from_bytes(page).map_err(|_| WaitReason::Copy);
             }
         }
 
-        Err(Holdup::Copy)
+        Err(WaitReason::Copy)
     }
 
     /// Deletes all pages.
-    pub(super) async fn clear(&self) -> Result<(), Holdup> {
+    pub(super) async fn clear(&self) -> Result<(), WaitReason> {
         let delete = plain_change(None);
         let quorum = ConsistencyLevel::Quorum;
 

@@ -191,7 +191,7 @@ fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
             backup::Question::Holds => _ = recode::<Vec<(u64, Duration)>>(answer),
             backup::Question::LastWithConsistency(_) => _ = recode::<Option<Last>>(answer),
             backup::Question::Snapshot(..) => _ = recode::<Option<backup::snapshot::Standing>>(answer),
-            backup::Question::SnapshotRows(..) => _ = recode::<Option<backup::snapshot::rows::Differing>>(answer),
+            backup::Question::SnapshotRows(..) => _ = recode::<Option<backup::snapshot::rows::DifferingRows>>(answer),
         },
         OverviewMessage::TAG => match recode(question) {
             reports::Question::Report => _ = recode::<NodeReport>(answer),

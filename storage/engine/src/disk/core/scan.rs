@@ -15,7 +15,7 @@ use super::{Core, Snapshot};
 use crate::disk::contents::PrefetchedValues;
 use crate::disk::gaps::{Gap, GapFinder};
 use crate::disk::row::IoMode;
-use crate::{EngineError, Keyspace, Order, ScanPart, Scanned};
+use crate::{EngineError, Keyspace, Order, ScanPart, ValueOrSummary};
 
 /// A scan ends at the first of these limits.
 #[derive(Clone, Copy)]
@@ -98,7 +98,7 @@ impl Core {
         from: &[u8],
         to: Option<&[u8]>,
         limits: ScanLimits,
-    ) -> Result<Vec<(Bytes, Scanned)>, EngineError> {
+    ) -> Result<Vec<(Bytes, ValueOrSummary)>, EngineError> {
         let mut page = Vec::new();
         let mut page_bytes = 0;
         if limits.rows == 0 || is_empty_range(from, to) {
@@ -114,7 +114,7 @@ impl Core {
                 continue;
             };
 
-            let (Scanned::Value(bytes) | Scanned::Summary(bytes)) = &scanned;
+            let (ValueOrSummary::Value(bytes) | ValueOrSummary::Summary(bytes)) = &scanned;
             page_bytes += bytes.len();
             page.push((key, scanned));
             if limits.is_page_full(page.len(), page_bytes) {

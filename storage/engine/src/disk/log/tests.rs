@@ -112,7 +112,7 @@ fn spares_stay_within_the_demand_and_the_limit_of_the_log_and_go_with_their_proc
     assert_eq!((segment::list(log.shared.dir()).unwrap(), spares(dir.path())), (vec![5, 6], 3));
     log.shared.trim_spares(3 * SMALL_BYTES - 1, u64::MAX);
     assert_eq!(spares(dir.path()), 2);
-    log.shared.give_up_unused();
+    log.shared.remove_unused_files();
     assert_eq!(spares(dir.path()), 0);
     log.shared.release(5 * 7);
     assert_eq!(spares(dir.path()), 1);

@@ -19,7 +19,7 @@ use rondo_ring::{PartitionCount, PartitionId};
 
 use super::{Sizes, Tallies};
 use crate::Key;
-use crate::engine::{EngineError, Keyspace, Scanned};
+use crate::engine::{EngineError, Keyspace, ValueOrSummary};
 use crate::store::RowPart;
 use crate::store::partitions::summary::Head;
 use crate::store::rows::prefetch::prefetch;
@@ -265,7 +265,7 @@ impl Sizes<'_> {
         // A summary without a head does not tell the length of its row, so the whole row has to be read below.
         let mut without_length = Vec::new();
         for (row, scanned) in &rows {
-            let lacks_length = matches!(scanned, Scanned::Summary(summary) if !Head::is_in(summary));
+            let lacks_length = matches!(scanned, ValueOrSummary::Summary(summary) if !Head::is_in(summary));
             if lacks_length && Key::from_row(row.clone()).is_ok_and(|key| tallies.contains_key(key.bucket())) {
                 without_length.push(row);
             }
@@ -284,8 +284,8 @@ impl Sizes<'_> {
             let Some(bucket) = tallies.get(key.bucket()) else { continue };
 
             let length = match scanned {
-                Scanned::Value(envelope) => envelope.len(),
-                Scanned::Summary(summary) => match Head::bytes_in(&summary) {
+                ValueOrSummary::Value(envelope) => envelope.len(),
+                ValueOrSummary::Summary(summary) => match Head::bytes_in(&summary) {
                     Some(length) => length,
                     None => engine.get(Keyspace::Objects, &row)?.map_or(0, |envelope| envelope.len()),
                 },

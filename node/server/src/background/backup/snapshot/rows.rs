@@ -35,7 +35,7 @@ const ROWS_LIMIT: Duration = Duration::from_secs(10);
 pub(crate) type WantedRow = (Bytes, Option<u64>);
 /// The response to a list of [`WantedRow`]s, in the same order. It may end early, but has at least one entry. An entry
 /// is the envelope in the member's part, or `None` if the part lacks the row or has the same digest.
-pub(crate) type Differing = Vec<Option<Bytes>>;
+pub(crate) type DifferingRows = Vec<Option<Bytes>>;
 
 /// A register that has changed since the snapshot.
 struct ChangedRegister {
@@ -123,7 +123,7 @@ impl Backups {
         partition: PartitionId,
         replicas: &BTreeSet<NodeList>,
         question: Question,
-    ) -> Result<Vec<Differing>, BackupError> {
+    ) -> Result<Vec<DifferingRows>, BackupError> {
         let question = Arc::new(question);
         let is_live_peer = |node: &NodeId| *node != view.this() && view.liveness(*node) != Liveness::Down;
         let peers = BTreeSet::from_iter(replicas.iter().flatten().copied().filter(is_live_peer));
@@ -133,7 +133,7 @@ impl Backups {
             let backups = self.clone();
             let question = question.clone();
             requests.spawn(rondo_host::task(async move {
-                let response = backups.ask::<Option<Differing>>(node, &question, ROWS_LIMIT).await;
+                let response = backups.ask::<Option<DifferingRows>>(node, &question, ROWS_LIMIT).await;
                 (node, response)
             }));
         }
@@ -172,7 +172,7 @@ impl Backups {
         &self,
         id: u64,
         wanted: Vec<WantedRow>,
-    ) -> Option<Differing> {
+    ) -> Option<DifferingRows> {
         let part = self.snapshots.lock().part(id)?;
         spawn_blocking(move || part.differing(&wanted).ok()).await.ok()?
     }
@@ -209,8 +209,8 @@ impl SnapshotPart {
     }
 
     /// Reads the wanted rows from this part, until they fill a page.
-    fn differing(&self, wanted: &[WantedRow]) -> Result<Differing, StoreError> {
-        let mut differing = Differing::new();
+    fn differing(&self, wanted: &[WantedRow]) -> Result<DifferingRows, StoreError> {
+        let mut differing = DifferingRows::new();
         let mut bytes = 0;
 
         for (row, digest) in wanted {

@@ -48,7 +48,7 @@ impl Backups {
 
             // A replica that may have lost acknowledged writes does not count, even if its round has succeeded.
             let has_all = |round: RoundOutcome| round.succeeded && round.sync_status == PartitionSyncStatus::Complete;
-            let round = self.parts.anti_entropy.round_about(peer, shared.clone()).await;
+            let round = self.parts.anti_entropy.run_complete_round(peer, shared.clone()).await;
             if round.is_some_and(has_all) {
                 for partition in shared {
                     synced.entry(partition).or_default().push(peer);
