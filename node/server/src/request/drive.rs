@@ -7,6 +7,7 @@
 //! in a task of its own. So the remaining work, such as writing to the third replica or a repair, is always completed.
 
 mod conversions;
+mod fences;
 mod machine;
 mod running;
 

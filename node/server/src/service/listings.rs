@@ -18,7 +18,15 @@ impl Service {
     }
 
     /// Returns a page of a bucket's keys. The trace is sent with every request to the peers.
-    pub async fn list(&self, request: ListRequest, trace: Option<Arc<Trace>>) -> Result<ListAnswer, Failure> {
+    pub async fn list(&self, mut request: ListRequest, trace: Option<Arc<Trace>>) -> Result<ListAnswer, Failure> {
+        if !self.driver.may_read_with(&request.bucket, request.n) {
+            let n = self.driver.n_after_fence(&request.bucket, request.n, request.deadline).await?;
+            if n.n() != request.n.n() {
+                request.r = request.r.for_any_n(request.n.n());
+            }
+            request.n = n;
+        }
+
         let view = self.view().ok_or(Failure::Busy)?;
         let bucket = request.bucket.clone();
         let n = request.n.n();

@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::Either;
 use rondo_coordinator::get::ReadRequest;
 use rondo_coordinator::put::WriteRequest;
 use rondo_coordinator::{ConsistencyLevel, Failure, QuorumKind, ReadAnswer, Trace, WriteAnswer};
@@ -99,33 +100,71 @@ impl Service {
         request: ReadRequest,
         trace: Option<Arc<Trace>>,
     ) -> impl Future<Output = Answered<ReadAnswer>> + Send + use<> {
-        // Only a read with a context may have to be retried. The state for that is boxed, to keep other reads small.
-        let retry = if request.at_least.is_some() {
-            Some(Box::new((self.shared.clone(), self.driver.clone(), request.clone())))
-        } else {
-            None
-        };
+        if self.driver.may_read_with(request.key.bucket(), request.n) {
+            return Either::Left(start_read(&self.shared, &self.driver, request, trace));
+        }
 
-        let reading = self.view().map(|view| vital_call(|| self.driver.read(request, &view, trace)));
-        vital(async move {
-            let Some(reading) = reading else { return Failure::Busy.into() };
-
-            match (reading.await, retry) {
-                (failed @ Answered { result: Err(Failure::ContextNotReached), .. }, Some(retry)) => {
-                    let (shared, driver, request) = *retry;
-                    Box::pin(retry_with_reduced_context(shared, driver, request, failed)).await
-                }
-                (response, _) => response,
+        // This case is rare. It is boxed, to keep other reads small.
+        let shared = self.shared.clone();
+        let driver = self.driver.clone();
+        Either::Right(Box::pin(async move {
+            match wait_for_fence(&driver, request).await {
+                Ok(request) => start_read(&shared, &driver, request, trace).await,
+                Err(failure) => failure.into(),
             }
-        })
+        }))
     }
 
     /// Carries out a read for a follower of the change feed. It returns only once R replicas have stored its result.
-    pub async fn read_settled(&self, request: ReadRequest) -> Result<ReadAnswer, Failure> {
+    pub async fn read_settled(&self, mut request: ReadRequest) -> Result<ReadAnswer, Failure> {
+        if !self.driver.may_read_with(request.key.bucket(), request.n) {
+            request = wait_for_fence(&self.driver, request).await?;
+        }
+
         let view = self.view().ok_or(Failure::Busy)?;
         let reading = vital_call(|| self.driver.read_settled(request, &view));
         vital(reading).await.result
     }
+}
+
+/// Waits until the bucket has no fence, and adapts the request to the N that the bucket has then.
+async fn wait_for_fence(driver: &Driver, mut request: ReadRequest) -> Result<ReadRequest, Failure> {
+    let n = driver.n_after_fence(request.key.bucket(), request.n, request.deadline).await?;
+    if n.n() != request.n.n() {
+        request.r = request.r.for_any_n(request.n.n());
+    }
+    request.n = n;
+
+    Ok(request)
+}
+
+/// Starts a client's read. It has begun when this returns.
+fn start_read(
+    shared: &Arc<SharedServices>,
+    driver: &Arc<Driver>,
+    request: ReadRequest,
+    trace: Option<Arc<Trace>>,
+) -> impl Future<Output = Answered<ReadAnswer>> + Send + use<> {
+    // Only a read with a context may have to be retried. The state for that is boxed, to keep other reads small.
+    let retry = if request.at_least.is_some() {
+        Some(Box::new((shared.clone(), driver.clone(), request.clone())))
+    } else {
+        None
+    };
+
+    let view = shared.membership.now().view.clone();
+    let reading = view.map(|view| vital_call(|| driver.read(request, &view, trace)));
+    vital(async move {
+        let Some(reading) = reading else { return Failure::Busy.into() };
+
+        match (reading.await, retry) {
+            (failed @ Answered { result: Err(Failure::ContextNotReached), .. }, Some(retry)) => {
+                let (shared, driver, request) = *retry;
+                Box::pin(retry_with_reduced_context(shared, driver, request, failed)).await
+            }
+            (response, _) => response,
+        }
+    })
 }
 
 /// Retries a read whose result did not cover the client's context. `response` is that failure.

@@ -80,6 +80,13 @@ pub(crate) fn first_writes(seed: u64) -> Setup {
     }
 }
 
+/// The same on slow links, so that nodes learn of the new N at different times.
+pub(crate) fn first_writes_on_slow_links(seed: u64) -> Setup {
+    let mut setup = first_writes(seed);
+    setup.plan.rates = Rates { slow: 700, slow_max: ms(80), ..Rates::default() };
+    setup
+}
+
 /// The kind `slow` with its slowest disks. With faster ones, a request ends before any node would give up on another.
 pub(crate) fn all_disks_slow(seed: u64) -> Setup {
     let mut setup = rondo_sim::kinds::slow(seed);

@@ -27,6 +27,15 @@ impl Buckets {
         }
     }
 
+    /// Like [`first_n`](Self::first_n), but `None` while the bucket is fenced, because other nodes may already use a new N.
+    pub(crate) fn first_n_unless_fenced(&self, name: &str) -> Option<FirstN> {
+        match self.unusual.load().get(name) {
+            Some(bucket) if bucket.state.fence.is_some() => None,
+            Some(bucket) => Some(bucket.first_n()),
+            None => Some(self.defaults.load().bucket().first_n()),
+        }
+    }
+
     /// The N of each bucket that may have one of its own, and under the empty name the N of all others. During a resize
     /// it is the old N, because only the old replicas have all writes.
     pub(crate) fn factors(&self) -> BTreeMap<String, u8> {

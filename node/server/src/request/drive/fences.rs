@@ -1,0 +1,58 @@
+//! Holds back reads and listings while their bucket is fenced.
+//!
+//! An empty bucket gets another N in two steps. First every member fences it, so that it stays empty. Then one edit of
+//! the catalogue lifts the fence and sets the new N. The members learn of that edit at different times:
+//!
+//! 1. The bucket changes from N=3 to N=1. n1 has learnt of the edit, and n2 still has the fence.
+//! 2. Ann PUTs a key at n1. Its only replica stores it, and she gets a 204.
+//! 3. Ann GETs the key at n2. With N=3, it could ask just the two former replicas, and respond with a 404.
+//!
+//! So a node with a fence cannot know which replicas to ask. It waits until the fence is lifted, and uses the N that is
+//! in force then.
+
+use std::time::Duration;
+
+use rondo_coordinator::{Failure, Now, Outcome};
+use rondo_ring::FirstN;
+use rondo_simulation::{mutant, reached};
+
+use super::Driver;
+use crate::request::register::without_replicas;
+
+/// How often a waiting read checks whether the fence is gone.
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+impl Driver {
+    /// Whether a read that was planned for this N may begin at once. If not, it needs [`n_after_fence`](Self::n_after_fence).
+    pub(crate) fn may_read_with(&self, bucket: &str, planned: FirstN) -> bool {
+        if mutant("reads for the former N") {
+            return true;
+        }
+
+        self.buckets.first_n_unless_fenced(bucket) == Some(planned)
+    }
+
+    /// Waits until the bucket has no fence, and returns its N. Fails at the deadline, and if the bucket has got another
+    /// mode, because the read was prepared for the former one.
+    pub(crate) async fn n_after_fence(&self, bucket: &str, planned: FirstN, deadline: Now) -> Result<FirstN, Failure> {
+        reached("reads held back by a fence");
+
+        let unavailable = without_replicas(planned.n(), Outcome::NotApplied);
+        let generation = self.buckets.get(bucket).state.generation;
+
+        while self.clock.now() < deadline {
+            // One version of the properties has to tell both that the fence is gone and what has changed with it.
+            let properties = self.buckets.get(bucket);
+            if properties.state.generation != generation {
+                return Err(unavailable);
+            }
+            if properties.state.fence.is_none() {
+                return Ok(properties.first_n());
+            }
+
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+
+        Err(unavailable)
+    }
+}
