@@ -6,8 +6,8 @@
 //!   stored, but the later one [hides](Sibling::hides) the other from readers.
 //! - An overwrite whose coordinator has missed a version is written again under a later dot, to replace that version.
 //!   This is its *second round*. It remembers its first dot, because a client may have read it in between.
-//! - A *conditional restore* writes a key from a backup only if the key has no value. It yields to any write that races
-//!   it.
+//! - A *conditional restore* writes a key from a backup only if the key has no value. It yields to a plain overwrite
+//!   or a delete that races it, and in a last-writer-wins bucket to any racing write.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;

@@ -6,7 +6,8 @@
 //!
 //! - The row has a receipt of the request. The attempt gets the first response again, and adds no version (V10).
 //! - The row has no receipt, and cannot have forgotten one. The attempt is applied, and leaves its own receipt.
-//! - The row has no receipt, but may have forgotten one. The attempt is refused as `OutcomeForgotten` (V12).
+//! - The row has no receipt, but may have forgotten one. An attempt that is marked as a retry is refused as
+//!   `OutcomeForgotten` (V12).
 //!
 //! The third result is for this race:
 //!
