@@ -1,8 +1,9 @@
 //! The routes with which operators change the cluster.
 //!
 //! This file handles membership changes: `POST /v1/admin/leave`, `stay`, `remove`, `replace`, `weight`, `zone` and
-//! `regions`. They share one handler, [`change`], and differ only in their bodies, which are in [`changes`]. The other
-//! administrative routes, such as those for backups, buckets and access tokens, have a submodule each.
+//! `regions`. They share one handler, [`change`], and differ only in their bodies, which are in [`changes`] and
+//! [`regions`]. The other administrative routes, such as those for backups, buckets and access tokens, have a submodule
+//! each.
 //!
 //! The cluster carries out a change in the background, so the response to an accepted request is a 202 that links to
 //! the progress. With `?plan=true` nothing changes, and the response says which data would move.

@@ -14,7 +14,7 @@ use tracing::field::DisplayValue;
 /// What a handler records about a request for `Server-Timing` and the log.
 #[derive(Debug, Default)]
 pub(crate) struct RequestTiming {
-    /// The client's trace context, which the request's operations carry to the other nodes.
+    /// The request's trace context, which its operations carry to the other nodes.
     pub(crate) trace: Option<Arc<Trace>>,
     /// Time to read the upload.
     pub(crate) body: Option<Duration>,
@@ -27,7 +27,8 @@ pub(crate) struct RequestTiming {
 }
 
 impl RequestTiming {
-    /// `parent` is the client's span, if the request has a `traceparent`. Without one, this allocates nothing.
+    /// `parent` is this node's span if the request is recorded, and otherwise the span in the client's `traceparent`.
+    /// Without either, this allocates nothing.
     pub(crate) fn new(parent: Option<SpanPosition>, request_id: &str) -> Self {
         let trace = parent.map(|SpanPosition { trace: trace_id, span: parent_id, flags }| {
             Arc::new(Trace { trace_id, parent_id, flags, request_id: request_id.into() })

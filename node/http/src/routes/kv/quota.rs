@@ -1,7 +1,7 @@
 //! Enforces bucket quotas: once a bucket is full, the writes that could make it grow are refused.
 //!
-//! Every write passes [`check`] before it goes to the coordinator. Two kinds of write to a full bucket need a read
-//! first:
+//! Every write that could grow a bucket passes [`check`] before it goes to the coordinator. Two kinds of write to a
+//! full bucket need a read first:
 //!
 //! - A PUT that replaces a register's value with one that is no larger is allowed after all ([`excuse`]).
 //! - A delete is always allowed. But if its key does not exist, its tombstone would be a new row, so the delete
