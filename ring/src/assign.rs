@@ -104,7 +104,7 @@ fn deal(members: &[Member], rules: &ZoneRules, shares: &[Share], partitions: usi
         for column in 0..strip_length {
             let mut row: Replicas = (0..rules.width()).map(|strip| dealt[strip * strip_length + column]).collect();
 
-            // A run lies in one strip. Without this rotation, its node would have the same slot in all its partitions.
+            // A run touches at most two strips. Without this rotation, its node would have only one or two slots.
             row.rotate_left(column % rules.width());
             rows.push(row);
         }

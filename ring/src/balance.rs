@@ -1,7 +1,7 @@
 //! Moves units between nodes until every node holds its share, with few moves.
 //!
-//! The algorithm runs twice for a new layout. In `table.rs`, a *unit* is one replica of a partition. In `order.rs`, it
-//! is one position among a partition's replicas, such as the first. A node's *load* is the number of units that it
+//! A new layout uses the algorithm in two ways. In `table.rs`, a *unit* is one replica of a partition. In `order.rs`,
+//! it is one position among a partition's replicas, such as the first. A node's *load* is the number of units that it
 //! holds. Nodes are indexes into the members.
 
 use std::collections::VecDeque;
