@@ -38,7 +38,7 @@ pub struct ListRequest {
     pub limit: usize,
     /// The N with which the bucket began. If N has changed since, the topology has the current one.
     pub n: FirstN,
-    /// R: how many replicas of each partition that must report.
+    /// R: how many replicas of each partition must report.
     pub r: ConsistencyLevel,
     /// The nodes that count towards R. Fallbacks do so only within a [group](Self::group).
     pub quorum: QuorumKind,

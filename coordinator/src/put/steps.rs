@@ -50,7 +50,7 @@ pub(super) struct OpenStep {
 /// The open steps of a write.
 #[derive(Debug, Default)]
 pub(super) struct OpenSteps {
-    /// One step for each replica fits without an allocation, even with the greatest N.
+    /// One step for each replica fits without an allocation, up to N=7.
     open: SmallVec<OpenStep, 7>,
     /// The number of the step that was opened last.
     last: StepNumber,
