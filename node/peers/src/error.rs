@@ -1,4 +1,4 @@
-//! Errors of connections and messages to a peer. Each variant says whether the peer may have acted on the message.
+//! Errors of connections and messages to a peer. Most variants say whether the peer may have acted on the message.
 
 use std::io;
 use std::sync::Arc;
