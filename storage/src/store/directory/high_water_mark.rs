@@ -7,8 +7,8 @@
 //! The file has three slots, each in its own 4 KiB block, so a write that a power loss cuts short damages at most one.
 //! Every write gets the next version number, and the valid slot with the highest version counts.
 //!
-//! - Slots 0 and 1 are written with an fsync, at a start and at a clean shutdown. The version's parity selects the
-//!   slot.
+//! - Slots 0 and 1 are written with an fsync, at a start and at a clean shutdown. They take turns, so that a
+//!   write never damages the last durable mark.
 //! - Slot 2 is written about once a second without an fsync. It may lag, which only makes the comparison with the
 //!   engine more lenient.
 
@@ -56,6 +56,8 @@ pub(in crate::store) struct HighWaterMarkFile {
     file: File,
     /// The version of the slot that was written last.
     version: u64,
+    /// The slot, 0 or 1, that was last written with an fsync.
+    durable_slot: u64,
 }
 
 /// A valid slot of the file.
@@ -81,14 +83,17 @@ impl HighWaterMarkFile {
             let mut record = [0; RECORD_BYTES];
             file.read_exact_at(&mut record, slot * SLOT_BYTES).map_err(DirectoryError::io("read", path))?;
             if let Some(valid) = decode(&record) {
-                valid_slots.push(valid);
+                valid_slots.push((slot, valid));
             }
         }
 
-        let newest = valid_slots.iter().max_by_key(|slot| slot.version);
+        let durable_slots = valid_slots.iter().filter(|(slot, _)| *slot != LAGGING_SLOT);
+        let durable_slot = durable_slots.max_by_key(|(_, valid)| valid.version).map_or(0, |(slot, _)| *slot);
+
+        let newest = valid_slots.iter().map(|(_, valid)| valid).max_by_key(|slot| slot.version);
         let mark = newest.map(|slot| slot.mark);
         let version = newest.map_or(0, |slot| slot.version);
-        Ok((Self { path: path.into(), file, version }, mark))
+        Ok((Self { path: path.into(), file, version, durable_slot }, mark))
     }
 
     /// Writes a new version of the mark.
@@ -96,16 +101,17 @@ impl HighWaterMarkFile {
         self.version += 1;
         let slot = match sync {
             SyncMode::Later => LAGGING_SLOT,
-            SyncMode::Now => self.version % 2,
+            SyncMode::Now => 1 - self.durable_slot,
         };
 
         let record = encode(self.version, mark);
         self.file.write_all_at(&record, slot * SLOT_BYTES).map_err(DirectoryError::io("write", &self.path))?;
 
-        match sync {
-            SyncMode::Later => Ok(()),
-            SyncMode::Now => self.file.sync_data().map_err(DirectoryError::io("fsync", &self.path)),
+        if sync == SyncMode::Now {
+            self.file.sync_data().map_err(DirectoryError::io("fsync", &self.path))?;
+            self.durable_slot = slot;
         }
+        Ok(())
     }
 }
 
@@ -175,6 +181,34 @@ mod tests {
             let torn = dir.path().join("torn");
             std::fs::write(&torn, whole).unwrap();
             assert_eq!(HighWaterMarkFile::open(&torn).unwrap().1, Some(mark(2)), "byte {at}");
+        }
+    }
+
+    #[test]
+    fn a_synced_write_spares_the_last_durable_mark() {
+        for is_reopened in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("mark");
+            let (mut file, _) = HighWaterMarkFile::open(&path).unwrap();
+            file.write(mark(1), SyncMode::Now).unwrap();
+            let mut on_disk = std::fs::read(&path).unwrap();
+
+            file.write(mark(2), SyncMode::Later).unwrap();
+            if is_reopened {
+                file = HighWaterMarkFile::open(&path).unwrap().0;
+            }
+            file.write(mark(3), SyncMode::Now).unwrap();
+
+            // A power loss drops the second write, and tears the third.
+            let written = std::fs::read(&path).unwrap();
+            for at in 0..(LAGGING_SLOT * SLOT_BYTES) as usize {
+                if on_disk[at] != written[at] {
+                    on_disk[at] = 0xff;
+                }
+            }
+            std::fs::write(&path, on_disk).unwrap();
+
+            assert_eq!(HighWaterMarkFile::open(&path).unwrap().1, Some(mark(1)), "reopened: {is_reopened}");
         }
     }
 
