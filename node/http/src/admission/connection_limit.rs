@@ -118,8 +118,7 @@ impl ConnectionLimit {
             is_displaced: AtomicBool::new(false),
             close_request: Notify::new(),
         });
-        state.connections.insert(number, connection.clone());
-        state.shares.insert(client, number);
+        state.insert(number, connection.clone());
 
         let permit = PermitInner { limit: self.clone(), number, state: connection };
         Some((ConnectionPermit(Arc::new(permit)), source))
@@ -136,6 +135,11 @@ impl ConnectionLimit {
 }
 
 impl OpenConnections {
+    fn insert(&mut self, number: u64, connection: Arc<ConnectionState>) {
+        self.shares.insert(connection.client, number);
+        self.connections.insert(number, connection);
+    }
+
     fn remove(&mut self, number: u64) -> Option<Arc<ConnectionState>> {
         let connection = self.connections.remove(&number)?;
         self.shares.remove(connection.client, number);
@@ -235,6 +239,9 @@ impl ConnectionPermit {
             if state.is_displaced.load(Ordering::Relaxed) || state.idle_since_us.load(Ordering::Relaxed) != BUSY {
                 return;
             }
+
+            // It has to count again, or no later connection could replace it.
+            self.0.limit.state.lock().insert(self.0.number, state.clone());
         }
     }
 }
@@ -304,6 +311,23 @@ mod tests {
         let source = state.make_room_from_larger_client(IpAddr::from([10, 0, 0, 1]).into(), now_us);
         drop(state);
         assert_eq!(source, Some(PermitSource::ReplacedIdle));
+    }
+
+    #[test]
+    fn one_that_begins_a_request_instead_of_closing_counts_again() {
+        let limit = ConnectionLimit::new(1);
+        let (permit, _) = limit.take(LOCAL).unwrap();
+        assert!(limit.state.lock().replace_idle(later(&limit)));
+        permit.mark_busy();
+
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        let mut closing = std::pin::pin!(permit.close_requested());
+        assert!(closing.as_mut().poll(&mut context).is_pending());
+        assert!(limit.take(LOCAL).is_none(), "the busy connection has the only place");
+
+        permit.mark_idle(Instant::now());
+        assert!(limit.state.lock().replace_idle(later(&limit) + 1_000_000));
+        assert!(closing.as_mut().poll(&mut context).is_ready());
     }
 
     #[test]
