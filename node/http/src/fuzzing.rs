@@ -96,6 +96,7 @@ pub fn refusals(parts: &Parts) -> Vec<Response<Full<Bytes>>> {
         Preconditions::read(headers).and_then(|sent| sent.of_change()).map(drop),
         Preconditions::read(headers).and_then(|sent| ReadConditions::read(&sent)).map(drop),
         IdempotencyKey::read(headers).map(drop),
+        // The second argument is the map in which uncommon headers are looked up. A real request may pass an empty one.
         metadata(headers, headers).map(drop),
         if headers.contains_key(AUTHORIZATION) { access::token(headers).map(drop) } else { Ok(()) },
     ];
@@ -149,6 +150,7 @@ fn check_line(line: &Line) -> Result<(), Problem> {
         Task::Write(Operation::JsonPatch(patch)) => {
             JsonPatch::parse(&patch)?;
         }
+        // A put with `siblings`, which lists the versions that replace everything that the key holds.
         Task::Replace(versions) => {
             for version in &versions {
                 version.content(bytes_max)?;

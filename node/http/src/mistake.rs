@@ -21,6 +21,8 @@ const WARNINGS_MAX: usize = 4;
 const WARNING_BYTES_MAX: usize = 300;
 
 /// The labels of the metric. Each warning begins with one.
+///
+/// The metric counts the mistakes by kind.
 const KINDS: [&str; 6] =
     ["empty-key", "empty-prefix", "empty-condition", "ignored-header", "removed-ttl", "keys-remain"];
 /// How often each of the [`KINDS`] has occurred since the process started.

@@ -6,6 +6,9 @@
 //!
 //! The common members are a struct that clients share. Those that only some errors have, such as the siblings in a 409,
 //! are kept as JSON text in the *tail*, and are put before the closing brace when the body is written.
+//!
+//! The error of a write can have the member `outcome`, which tells the client whether the write was certainly not
+//! applied, or may have been.
 
 use std::fmt;
 use std::time::Duration;
@@ -325,6 +328,8 @@ impl Problem {
     }
 
     /// Whether a full queue may have turned the write away before it began.
+    ///
+    /// A batch uses this to decide whether a failed line can safely run again.
     pub(crate) fn is_turned_away(&self) -> bool {
         match self.0.kind {
             Kind::Refused(_) => true,

@@ -1,6 +1,6 @@
 //! Parses and checks the parts of a request, for the router and the handlers.
 //!
-//! A part that is invalid becomes a [`Problem`](crate::problem::Problem) that names it (Y2).
+//! A part that is invalid becomes a [`Problem`](crate::problem::Problem) that names it. None is ignored (Y2).
 //!
 //! - The URI: `path`, `query`, and the `cursor` of a listing. `guesses` has advice for URIs that are refused.
 //! - Options such as R and W: `params`. `aliases` translates other spellings of their headers.

@@ -90,7 +90,9 @@ impl Http {
             Mistakes::add(request.extensions_mut(), mistake);
         }
 
+        // `found` is the result of the look-up in the route table. If there is no such route, `admit` reports that.
         let found = Found::of(request.method(), request.uri().path());
+        // If the route is audited, this attaches the client's address and the action to the request.
         AuditedRequest::begin(&mut request, client, found.audit());
 
         let headers = request.headers();
@@ -129,6 +131,8 @@ impl Http {
         // Identify the request, and continue the client's trace if it has sent one.
         let parent = TraceParent::read(rare.among(request.headers()));
         let id = self.state.ids().request_id_for(rare.among(request.headers()), parent);
+        // The position identifies a span within its trace: this node's span if it records one, and otherwise the
+        // client's.
         let mut span = begin_span(operation, parent);
         let trace_position = span.as_deref().map(Span::place).or(parent.map(TraceParent::place));
         let mut timing = RequestTiming::new(trace_position, &id);
@@ -150,12 +154,16 @@ impl Http {
         // `contained` catches a panic, so that it ends only this request.
         let handling = contained(&id, async {
             if rare.are_sent() {
+                // Translate other spellings of Rondo's headers, such as `X-Rondo-W`. Then refuse the request if its
+                // `Rondo-Cluster` names another cluster. If it names this one, the response repeats the id.
                 aliases::translate(&self.state, &mut parts, found);
                 confirmed_cluster_id = cluster::confirm(&mut parts.headers, || service.cluster_id())?;
             }
 
             let (route, mut permit) = self.admit(&mut parts, &mut incoming, found, rare)?;
 
+            // Likely mistakes, such as an empty key, become warnings. A bucket with the property `strict` refuses them
+            // instead.
             if let Some(mistakes) = parts.extensions.get::<Arc<Mistakes>>() {
                 let bucket = found.bucket(parts.uri.path()).map(|name| service.bucket(&name));
                 warnings = mistakes.check(bucket.as_deref())?;
@@ -184,6 +192,7 @@ impl Http {
         drop(incoming);
 
         let mut result = handled.unwrap_or_else(|panicked| Err(panicked.into()));
+        // An earlier attempt may have been applied, so an inconclusive error must not claim that nothing was written.
         if matches!(operation, Operation::Transaction) && IdempotencyKey::marks_retry(&parts.headers) {
             result = result.map_err(Problem::of_retry);
         }
@@ -225,6 +234,7 @@ impl Http {
         }
         response.headers_mut().insert(X_REQUEST_ID, objects::header_text(id));
 
+        // `shard` holds this worker's counters for the metrics.
         self.state.shard.record(operation, status, took);
         response
     }
@@ -241,8 +251,10 @@ impl Http {
         let state = &self.state;
 
         check_host(&parts.headers, parts.version)?;
+        // Refuses a host name that the setting `allowed_hosts` excludes, which protects against DNS rebinding.
         hosts::check(&state.shared.allowed_hosts, parts)?;
         check_expectation(rare.among(&parts.headers))?;
+        // Refuses a POST that another site's page has made a browser send, such as that of a form.
         cross_origin::check_post(&state.shared.cors_origins, parts)?;
         let client = access::check(state, parts, found)?;
 
@@ -253,6 +265,9 @@ impl Http {
         }
 
         if rare.are_sent() {
+            // In order: a proxy has not altered the path; a write has no header that its handler would ignore; the
+            // cluster version is at least `Rondo-Min-Version`. Last, `Rondo-Restoring` is noted, which marks a restore
+            // from a backup.
             proxies::check_path(parts)?;
             write_headers::check(parts, body)?;
             min_version::check(state, &mut parts.headers)?;
@@ -260,6 +275,8 @@ impl Http {
         }
 
         let route = found.route(parts.uri.path())?;
+        // The route's class says which limit the request counts towards while it holds the permit. Above it, this is a
+        // 429.
         let permit = state.admit(route.class, &client)?;
         Ok((route, permit))
     }

@@ -3,6 +3,9 @@
 //! A load balancer sends only new connections to other nodes, so a client with an open connection would otherwise keep
 //! using this one. Connections ask [`ends_connection`] about each response, and [`dismiss_idle_clients`] runs in the
 //! background for the connections that have no request.
+//!
+//! A node dismisses its clients while it is not ready, which includes being drained for a restart. It also dismisses a
+//! client whose request has failed while no other member can be reached.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,6 +54,8 @@ fn reaches_no_peer(service: &Service) -> bool {
     }
 
     let mut peers = members.iter().map(|member| member.id).filter(|node| *node != view.this());
+    // A peer is not serving if it is known to be down or has been declared lost. It is failing if this node's requests
+    // to it currently fail or go unanswered, whatever gossip says.
     peers.all(|peer| !is_serving(&view, peer) || service.is_failing(peer))
 }
 
@@ -59,6 +64,8 @@ fn reaches_no_peer(service: &Service) -> bool {
 pub async fn dismiss_idle_clients(service: Service, http: Arc<SharedHttpState>) {
     loop {
         if !is_ready(&service) {
+            // The tasks that serve HTTP/1 connections wait for this signal, and then close their connections
+            // gracefully.
             http.not_ready.notify_waiters();
         }
         tokio::time::sleep(CHECK_INTERVAL).await;

@@ -7,6 +7,10 @@
 //! - It shows the incoming bytes to a [`HeadScanner`]. If that refuses a head, the guard stops passing bytes to hyper,
 //!   sends the error response itself, and ends the connection.
 //! - It tells the connection limit whether the connection is idle, and so may be replaced by a new one.
+//!
+//! A response has two time limits. No single pause of the client may exceed `body_stall`, and its pauses use up an
+//! allowance called *patience*. That starts at `PAUSES_MAX` times `body_stall`, and the client earns back one second
+//! for every `BYTES_PER_SECOND_MIN` bytes that it reads, up to the starting value.
 
 use std::io;
 use std::pin::Pin;
@@ -57,6 +61,7 @@ pub(crate) struct Guard<S> {
     stream: S,
     limits: Arc<HttpLimits>,
     activity: ActivityFlag,
+    /// The connection's share of the node's limit on open connections. The guard marks it as busy or idle.
     permit: ConnectionPermit,
     scanner: HeadScanner,
     state: GuardState,

@@ -6,6 +6,10 @@
 //! - A connection without requests is closed. [`ConnectionActivity`] counts the open requests.
 //! - A stream whose client reads its response too slowly is reset. Each stream has a [`Patience`], which the response
 //!   body ([`SentBody`]) updates and the stream's task ([`StreamExecutor`]) watches.
+//!
+//! The *guard* is the wrapper around an HTTP/1 socket. Apart from being idle, a connection also ends when it reaches
+//! its maximum age, when the node stops, or when the node *dismisses* its client: it cannot serve, and wants the client
+//! to use another node.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -60,7 +64,9 @@ pub(crate) async fn serve(
     http: Arc<PerWorker<Arc<Http>>>,
     mut drain: watch::Receiver<bool>,
 ) {
+    // Each worker thread has its own `Http`, which `here` returns.
     let limits = http.here().state().limits().clone();
+    // The metrics count the connection as open until this is dropped.
     let _connected = http.here().state().counters().connected();
     let activity = Arc::new(ConnectionActivity::new(permit.clone()));
 
@@ -72,6 +78,7 @@ pub(crate) async fn serve(
             let patience = PATIENCE.with(Arc::clone);
             let response = answer(&http, request, client).await;
 
+            // On a busy worker, this delays a 429, so that a client that retries at once cannot use up the processor.
             http.state().refusals.wait(response.status(), &open.activity.last_refusal).await;
             if dismissal::ends_connection(http.state().service(), response.status()) {
                 open.activity.dismissed.notify_one();
@@ -99,6 +106,7 @@ pub(crate) async fn serve(
             }
             () = until_signalled(&mut drain), if !is_ending => true,
             () = activity.dismissed.notified(), if !is_ending => true,
+            // The node is at its limit on connections, and a new one takes the place of this one.
             () = permit.close_requested() => return,
             _ = client_timeout(CHECK_INTERVAL, pending::<()>()) => {
                 // A client that has chosen a node that is not ready gets its first response.
@@ -143,6 +151,7 @@ impl<F: Future + Send + 'static> Executor<F> for StreamExecutor {
         let patience = Arc::new(Patience::new(self.0.body_stall()));
         tokio::spawn(async move {
             tokio::select! {
+                // `contained` catches a panic, so that it ends only this stream.
                 _ = PATIENCE.scope(patience.clone(), contained("a stream", stream)) => {}
                 () = patience.until_exhausted() => {}
             }
@@ -182,6 +191,9 @@ impl Patience {
     }
 
     /// Notes that a piece waits for the client.
+    ///
+    /// The piece earns the client one second for every `BYTES_PER_SECOND_MIN` bytes. The allowance never exceeds its
+    /// starting value, which is `PAUSES_MAX` of the longest pauses.
     fn note_offered(&self, bytes: usize, now: Instant) {
         let mut state = self.state.lock();
         let earned = Duration::from_micros(bytes as u64 * 1_000_000 / BYTES_PER_SECOND_MIN);
@@ -204,6 +216,7 @@ impl Patience {
 /// What the requests of one connection share.
 struct ConnectionActivity {
     permit: ConnectionPermit,
+    /// When the connection last got a 429, for deciding whether to delay the next one.
     last_refusal: LastRefusal,
     /// Notified when the client should send further requests to another node.
     dismissed: Notify,

@@ -2,6 +2,9 @@
 //!
 //! The ordinary server needs the store. This small one takes its place and responds to the probes, so that an
 //! orchestrator such as Kubernetes leaves the node running until it has finished.
+//!
+//! The *probes* are the orchestrator's health checks: `/livez` asks whether the process is alive, and `/readyz` whether
+//! it can serve clients.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -46,6 +49,7 @@ pub async fn serve_starting(
         tokio::spawn(async move {
             tokio::select! {
                 _ = serving => {}
+                // The node is at its limit on connections, and a new one takes the place of this one.
                 () = permit.close_requested() => {}
             }
         });

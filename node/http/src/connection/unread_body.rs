@@ -75,6 +75,7 @@ pub(crate) fn wrap_body(parts: &Parts, rare: RareHeaders, body: Incoming) -> (Re
 
     let slot = BodySlot::default();
     request_body.slot = Some(slot.clone());
+    // `among` returns the headers, or an empty map if the request is known to have only the most common ones.
     let waits_for_continue = rare.among(&parts.headers).contains_key(EXPECT);
     (request_body, Some(UnreadBody { slot, waits_for_continue }))
 }

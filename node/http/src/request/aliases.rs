@@ -6,6 +6,10 @@
 //! Earlier releases ignored these headers, so programs may send them with any value and on any route, and must keep
 //! working. An alias is therefore translated only if the handler would accept the result. Otherwise it is a
 //! [`Mistake`]: the client gets a warning, and only a strict bucket refuses the request.
+//!
+//! `Meaning` says what kind of alias a header is. Only `Prefixed` (`X-Rondo-…`), `Quorum` (a name for R or W) and
+//! `Level` (a consistency level) can be translated. The others are never obeyed: `Standard` (`X-If-Match`), `Similar`
+//! (a name that only resembles an option, such as `Max-Age`), and S3's `S3Metadata` and `CopySource`.
 
 mod names;
 
@@ -36,6 +40,7 @@ type Advice = String;
 struct Translation<'a> {
     state: &'a HttpState,
     parts: &'a Parts,
+    /// The result of looking the request up in the route table. It also finds the bucket and the key in the path.
     found: Found,
     route: &'static Route,
     /// The canonical headers for the aliases that have been translated so far.
@@ -197,6 +202,7 @@ impl Translation<'_> {
 
     /// Whether the text is a valid context for the key in the request's path.
     fn is_context(&self, text: &str) -> bool {
+        // A context is sent as an authenticated token that is tied to its key. It is valid if it can be opened.
         let key = path::key(self.found.rest(self.parts.uri.path()));
         let tokens = self.state.service().tokens();
         match (key, tokens) {

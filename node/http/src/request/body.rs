@@ -2,6 +2,8 @@
 //!
 //! A body arrives in *pieces*, the data frames that hyper passes on. Three limits keep a client from holding the node's
 //! resources (Y3): the size of the body, the pause between two pieces, and a deadline for the whole upload.
+//!
+//! Some routes take no body. For those, `refuse` reads just enough to tell whether the client has sent one anyway.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -55,6 +57,7 @@ pub(crate) async fn collect<B: Upload>(body: &mut B, limits: BodyLimits, held: &
     let announced = body.size_hint().exact().unwrap_or(0);
     let announced = usize::try_from(announced).unwrap_or(usize::MAX);
     check_length(announced, limits.bytes_max)?;
+    // `grow_to` raises the permit to this total, or returns a 429 if the node has no room for it.
     held.grow_to(announced.min(ANNOUNCED_MAX))?;
 
     // `joined` stays empty until a second piece arrives. From then on it has all pieces, including the first.

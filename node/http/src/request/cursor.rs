@@ -10,6 +10,9 @@
 //!
 //! The text is a key, a position in an index, or a *folder*. In a listing with a delimiter, a folder stands for all
 //! keys that are the same up to the first delimiter after the prefix.
+//!
+//! A `Selection` describes which keys a listing covers: its prefix, delimiter and order, and for an index query its
+//! `Search`. A *position* in an index is a text made of the indexed values and the key.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -52,6 +55,7 @@ impl Cursor {
     /// Encodes the cursor for the client. Its checksum ties it to this bucket and selection.
     pub(crate) fn seal(&self, bucket: &str, selection: &Selection) -> String {
         // If the listing continues after a whole folder, the folder's name is enough to say so.
+        // `last_in` is the last key that the folder can possibly have, so continuing after it skips the whole folder.
         let folder = selection.folder_of(&self.after).filter(|folder| selection.last_in(folder) == self.after);
 
         let mut flags = 0;
@@ -104,6 +108,7 @@ impl Cursor {
         }
         let after = if flags & AFTER_FOLDER != 0 { selection.last_in(text) } else { text.to_owned() };
 
+        // In an index query the text is a position, and `key_of` takes the key out of it.
         if Key::new(bucket, selection.key_of(text)).is_err() {
             return None;
         }
@@ -131,6 +136,7 @@ fn checksum(bucket: &str, selection: &Selection, content: &[u8]) -> u64 {
     // A bucket name has no 0 byte and UTF-8 has no 0xff byte. With these as separators, no other listing and content
     // give the same bytes.
     let mut listing = [bucket.as_bytes(), &[0], selection.prefix.as_bytes(), &[0xff]].concat();
+    // These identify an index query: the indexed fields, and the prefixes and ranges of the entries that match.
     if let Some(Search { fields, stems, ranges, .. }) = selection.search.as_deref() {
         serde_json::to_writer(&mut listing, &(fields, stems, ranges)).expect("writing to a vector cannot fail");
     }

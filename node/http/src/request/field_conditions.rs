@@ -36,6 +36,9 @@ pub(crate) fn of_query(query: &Query<'_>) -> Result<Vec<FieldTest>, Problem> {
 }
 
 /// Builds the test for one `if_field` and its `eq`. With the flag `typed`, the value must be JSON.
+///
+/// `FieldTest::new` takes a list of JSON texts, any of which the field may equal. It returns `None` if the pointer or
+/// one of the texts is invalid.
 fn field_test(query: &Query<'_>, pointer: &str, value: &str) -> Result<FieldTest, Problem> {
     // `null` is a valid value, so this can fail only because of the pointer.
     if FieldTest::new(pointer, &["null"]).is_none() {
@@ -79,6 +82,7 @@ pub(crate) fn set(
         return Err(Problem::parameter(name, first.pointer(), format!("{name} in a linearizable bucket only")));
     }
 
+    // Conditions on fields begin with this cluster version.
     if node.cluster_version()? < ClusterVersion::RICH_UPDATES {
         let allowed = format!("{name} once the upgrade of the cluster is finished");
         return Err(Problem::parameter(name, first.pointer(), allowed));

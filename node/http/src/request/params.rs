@@ -3,6 +3,9 @@
 //! A client sets an option with a `Rondo-…` header or with the query parameter of the same meaning. A handler first
 //! collects the headers as text in [`RondoHeaders`]. [`RondoHeaders::request_options`] then parses them together with
 //! the parameters, and fills in the bucket's defaults.
+//!
+//! `RequestOptions` also has the rules by which requests on many keys raise R, such as listings and the reads of a
+//! watch.
 
 use std::time::Duration;
 
@@ -45,6 +48,8 @@ pub(crate) struct RequestOptions {
     /// The TTL of the value that the request stores.
     pub(crate) ttl: Option<Expiration>,
     /// Whether a read waits for its read repairs. See [`Self::for_follower`].
+    ///
+    /// It is set for a client that keeps a copy of a bucket with a change feed.
     pub(crate) is_settled: bool,
 }
 

@@ -1,6 +1,9 @@
 //! Reads the bucket name and the key from a request's path, for the router and the handlers.
 //!
 //! Names are percent-decoded, but paths are never resolved or normalised: `..` is a key like any other (Y4).
+//!
+//! Two related steps are here too. `drop_last_slash` removes the trailing slash from some reads before they are routed,
+//! and `check_upgraded` refuses a grouped bucket until the cluster version supports it.
 
 use std::borrow::Cow;
 
@@ -50,6 +53,7 @@ pub(crate) fn bucket(raw: &str) -> Result<String, Problem> {
 
 /// Refuses a grouped bucket while members of an earlier release may run, because they would treat its keys as damaged.
 pub(crate) fn check_upgraded(state: &HttpState, bucket: &str) -> Result<(), Problem> {
+    // The name of a bucket tells whether it is grouped.
     if KeyGroup::applies_to(bucket) && state.view()?.cluster_version() < ClusterVersion::GROUPS {
         let version = ClusterVersion::GROUPS;
         let detail = format!("a grouped bucket needs cluster version {version}; finish the upgrade first");

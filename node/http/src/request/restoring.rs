@@ -49,6 +49,7 @@ pub(crate) fn take(parts: &mut Parts) -> Result<(), Problem> {
 /// When a key was last written or deleted. That is unknown once its tombstone has been reaped.
 pub(crate) fn last_write(object: &Object) -> HeaderValue {
     let last_us = object.siblings.iter().map(|version| version.metadata.modified_us).max();
+    // An unwritten register is a linearizable key that only refused or undecided requests have touched.
     match last_us {
         Some(at_us) if at_us != 0 && !object.is_unwritten_register() => header_text(rfc3339(at_us)),
         _ => HeaderValue::from_static("unknown"),
@@ -64,6 +65,7 @@ pub(crate) fn check(state: &HttpState, bucket: &str, client: &Client) -> Result<
         return Err(Problem::new(Kind::BucketConverting, detail));
     }
 
+    // `restores` is true if the request has the header, and its client may restore keys in this bucket.
     if !state.service().is_lost(bucket) || client.restores(bucket) {
         return Ok(());
     }

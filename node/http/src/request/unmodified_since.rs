@@ -33,12 +33,14 @@ pub(crate) async fn condition(
     let Some(date) = headers.get(IF_UNMODIFIED_SINCE) else { return Ok(None) };
     let since_s = parse_date(date, headers)?.as_secs();
 
+    // The read must see earlier writes, so it asks at least a majority.
     request.options.r = request.options.r.at_least_quorum(request.bucket.n, request.options.w);
     // Boxed, so that the future of every other write stays small.
     let object = match Box::pin(get::fetch(state, request, timing)).await {
         Ok(read) => read.object,
         Err(failure) => {
             let problem = failed(state, failure, request, RequestKind::Write);
+            // If no majority could be reached, the error says that it is the condition that needs one.
             return Err(Need::Condition.explain(state, request, problem));
         }
     };

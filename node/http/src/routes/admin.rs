@@ -51,11 +51,14 @@ const PROGRESS: &str = "/v1/transfers";
 
 /// `POST /v1/admin/{command}`: requests a change, or with `?plan=true` computes what it would move.
 pub(crate) async fn change<B: ChangeBody>(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
+    // `by` describes the sender, for the event history. `space` says whether to refuse a change whose data would not
+    // fit on the disks, which `?ignore_space=true` turns off.
     let (Command { body, is_plan, by }, space) = Command::<B>::read_move(state, parts, incoming, B::ALLOWED).await?;
     let view = state.view()?;
     let topology = view.topology();
 
     let (member, change) = body.change(&Members(&view))?;
+    // A change of the regions must not leave a bucket with fewer replicas than its R or W.
     regions::check_buckets(state.service(), &change, topology.replicas_max())?;
 
     let to_problem = |error| change_problem(&error, topology);

@@ -10,6 +10,14 @@
 //! - [`note`] records that the backup is complete, and [`last`] returns that record.
 //!
 //! Pages, surveys, snapshots and marks are not JSON. They use the binary encoding of [`rondo_api::backup`].
+//!
+//! A *page* is the part of a partition's rows that fits into one response. A *survey* is the step that prepares
+//! partitions to be copied. A member's *mark* changes whenever it stores a transaction's write, so equal marks before
+//! and after show that no transaction ran meanwhile.
+//!
+//! A page or a survey can take long. `waiting::respond` then sends heartbeats until the result is ready, so that the
+//! client does not time out. Finally, `report` lets `rondo backup` tell the cluster of something that it has found at
+//! the backup's location.
 
 mod waiting;
 
@@ -61,6 +69,8 @@ pub(crate) async fn last(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
 }
 
 /// `GET /v1/admin/backup/definitions`
+///
+/// Returns the bucket properties and access tokens, among other facts that a backup has beside its rows.
 pub(crate) async fn definitions(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     Ok(json(&state.service().backups().definitions()))
@@ -88,6 +98,7 @@ pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct BackupWanted {
+    /// Whether the backup must be consistent: if it may contain half of a transaction, it counts as a failure.
     #[serde(default)]
     hold_transactions: bool,
 }

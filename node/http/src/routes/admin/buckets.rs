@@ -3,6 +3,9 @@
 //! A bucket needs no creation. One whose properties were never set uses the cluster's defaults. The service decides
 //! whether a change is allowed, and has the voters record it in the catalogue. This file translates between HTTP and
 //! the service. Its [`failed`] also provides the error responses for indexes, conversions, defaults and access tokens.
+//!
+//! A new N moves data. A change is refused if that data would not fit on the disks, unless the request has
+//! `?ignore_space=true`. A `SpaceCheck` carries this choice.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,6 +53,7 @@ pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     let mut regions_by_n = BTreeMap::new();
     let mut buckets = Vec::new();
     for ((name, bucket_usage), properties) in usage.buckets.iter().zip(&all_properties) {
+        // A staging bucket is internal: it holds a bucket's keys while that bucket is converted to another kind.
         if !client.sees_bucket(name) || Conversion::is_staging_bucket(name) {
             continue;
         }
@@ -62,6 +66,7 @@ pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
             properties: &**properties,
             own: own_fields(properties),
             regions: regions.iter().map(ToString::to_string).collect(),
+            // A linearizable bucket is lost if a recovery has given up most replicas of some of its keys.
             lost: service.is_lost(name),
             keys,
             bytes,
@@ -76,6 +81,7 @@ pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     // Each partition is counted on only one of its replicas, so the counts are too low if that replica was behind.
     let incomplete = usage.is_incomplete || service.overview().was_replica_behind(&view, usage.age).await;
 
+    // A cluster can be set to give the API results of release 0.4.0, in which a missing key has no ETag, for example.
     let compatibility = match service.compatibility() {
         Some(Compatibility::Release4) => Some("0.4.0".into()),
         Some(Compatibility::Current) | None => None,
@@ -85,6 +91,7 @@ pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
 
 /// N, R, W and `strict` follow the cluster's defaults unless the bucket sets them. Returns those that it sets.
 fn own_fields(bucket: &Bucket) -> Vec<String> {
+    // The *levels* are R and W, which a bucket sets together.
     let BucketState { has_own_n, has_own_levels, has_own_strict, .. } = bucket.state;
     let fields = [("n", has_own_n), ("r", has_own_levels), ("w", has_own_levels), ("strict", has_own_strict)];
     fields.into_iter().filter(|(_, is_own)| *is_own).map(|(name, _)| name.into()).collect()

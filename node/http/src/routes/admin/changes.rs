@@ -261,6 +261,7 @@ impl Join {
             Some(region) => Some(checked_name("region", region)?),
             None => None,
         };
+        // A member's full zone name includes its region. `zone_within` removes the region, and `full_zone` adds it.
         let zone = self.zone.as_deref().unwrap_or(zone_within(&this.zone));
         let zone = checked_name("zone", zone)?;
 

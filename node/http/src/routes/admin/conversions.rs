@@ -3,6 +3,9 @@
 //! A conversion changes properties that an ordinary update cannot change while the bucket has data: its `mode`, its
 //! `conflict` rule, or the N of a linearizable bucket. The cluster rewrites the keys in the background, and the bucket
 //! is closed to clients meanwhile.
+//!
+//! A bucket's *kind* means these properties. The keys are first copied to an internal staging bucket. The bucket then
+//! takes its new kind, and the keys are written back.
 
 use std::sync::Arc;
 
@@ -41,6 +44,7 @@ pub(crate) async fn begin(Call { state, parts, incoming, rest, .. }: Call<'_>) -
     let fields = json_body::parse(&json_body::read(state, parts, incoming).await?, ALLOWED)?;
 
     let service = state.service();
+    // Whether to refuse a conversion whose data would not fit on the disks. `?ignore_space=true` turns this off.
     let space = space_check(&query);
     let after = query.get("after");
 
@@ -81,6 +85,7 @@ pub(crate) async fn cancel(Call { state, parts, rest, .. }: Call<'_>) -> Handler
 /// Reads the bucket's name from `{bucket}/conversion`.
 fn bucket_name(state: &HttpState, rest: &str) -> Result<String, Problem> {
     let name = path::bucket(rest.split('/').next().unwrap_or_default())?;
+    // Refuses a grouped bucket until the cluster version supports groups.
     path::check_upgraded(state, &name)?;
     Ok(name)
 }

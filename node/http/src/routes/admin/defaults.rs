@@ -6,6 +6,9 @@
 //!
 //! A new default N starts a *resize*, in which the buckets that follow the default gain or lose replicas. The response
 //! says what the change does to each bucket ([`effects`]). With `?plan=true` nothing changes.
+//!
+//! A `strict` bucket refuses requests that are valid but probably mistakes. `compatibility` names the release whose API
+//! results the cluster gives.
 
 mod effects;
 
@@ -67,6 +70,9 @@ pub(crate) async fn spread(Call { state, parts, incoming, .. }: Call<'_>) -> Han
 
 /// Plans a change of the defaults to the fields in `command`, and of the replica slots to `places`. Carries it out
 /// unless the command asks only for the plan.
+///
+/// `command.by` describes the sender, for the event history. `space` says whether to refuse a change whose data would
+/// not fit on the disks.
 async fn change_defaults(
     state: &HttpState,
     command: Command<Map<String, Value>>,
@@ -83,6 +89,7 @@ async fn change_defaults(
     }
     let mut plan = describe_change(state, &view, &defaults, &places).await?;
 
+    // This proposal does not go to the voters. It only describes the moves, for the forecast of disk space.
     let mut proposal = Proposal { changes: Vec::new(), resize: Some(Resize::Defaults(defaults.clone())) };
     if changes_places {
         proposal.changes.push(Change::Regions(places.clone()));
@@ -124,6 +131,7 @@ async fn describe_change(
 ) -> Result<DefaultsChange, Problem> {
     let service = state.service();
     let usage = service.usage().of_cluster().await.ok_or_else(|| state.not_ready())?;
+    // The current defaults, as an operator has chosen them.
     let before = service.buckets().chosen();
 
     let buckets = usage.buckets.iter().map(|(name, usage)| (name.as_str(), service.bucket(name), usage.bytes));
@@ -157,6 +165,8 @@ fn check_places(view: &View, places: &Places) -> Result<(), Problem> {
 /// A client that gets the response and then waits until nothing moves has therefore waited for the resize too.
 async fn wait_until_resize_begins(service: &Service, n: ReplicationFactor) {
     let has_begun = |view: &View| {
+        // `DEFAULTS` stands for the buckets that follow the default N, and `after` is their N once the resize is
+        // complete.
         let shows_resize = service.replication(view, Topology::DEFAULTS).after == n;
         shows_resize || view.topology().is_changing()
     };

@@ -73,6 +73,7 @@ pub(crate) async fn drain(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
     let member = Members(&view).named_or_this(body.node.as_deref())?;
     let name = &member.name;
 
+    // `nodes` has each member's own report, which says whether it is drained.
     let nodes = service.overview().nodes(&Client::ANYONE).await.ok_or_else(|| state.not_ready())?;
     let others_ready = others_ready(&nodes, &service.observer().members(&view), name);
     if mode == DrainMode::Plain && others_ready.is_empty() {
@@ -96,6 +97,7 @@ pub(crate) async fn drain(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
         }
     }
 
+    // What would happen to the partitions if the member stopped now, and why it has to wait, if it does.
     let outlook = service.stop_outlook(&view, member.id).await;
     let mut wait_reason = None;
     if mode == DrainMode::Plain {
@@ -116,6 +118,8 @@ pub(crate) async fn drain(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
         others_ready,
         if_stopped: outlook.partitions,
         wait_reason,
+        // The other outcome is `Unchecked`: the member runs a release that cannot tell whether its writes are stored
+        // elsewhere.
         handed_over: handover == Some(Copies::HandedOver),
     });
     *response.status_mut() = if is_plan { StatusCode::OK } else { StatusCode::ACCEPTED };

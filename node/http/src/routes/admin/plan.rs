@@ -41,6 +41,9 @@ pub(super) fn describe_plan(
 }
 
 fn describe_member(name: String, node: &NodePlan, plan: &MovePlan) -> PlannedMember {
+    // The forecast for the member's disk. Its *room* is the bytes that copies may still add, and the *missing* bytes
+    // are the room that it lacks for this move. The counts in `node` are partitions; `owns` is their number after the
+    // move.
     let growth = plan.growth.get(&node.node).copied().unwrap_or_default();
     PlannedMember {
         id: node.node.to_string(),

@@ -106,6 +106,8 @@ fn losses(
     let survives = |replica| after.member(replica).is_some_and(|member| member.role != Role::Lost);
 
     let mut bucket_losses = Vec::new();
+    // A *level* is one combination of N and W. A partition is `without_survivor` if all its replicas are lost, and
+    // `without_quorum` if some write may have been acknowledged only by replicas that no longer have it.
     for (level, names) in &writes.buckets {
         let partitions = lost_partitions(after, [*level].into_iter(), findings, survives);
         if partitions.without_survivor + partitions.without_quorum == 0 {
@@ -118,6 +120,7 @@ fn losses(
                 name: name.clone(),
                 without_survivor: partitions.without_survivor,
                 linearizable: bucket.is_linearizable(),
+                // Whether the bucket will refuse requests until it is restored, or an operator accepts the loss.
                 closes: bucket.is_lost(after),
             });
         }

@@ -2,6 +2,9 @@
 //!
 //! A token has a name, a secret that clients send with their requests, and a [`Grant`], which says what it allows. The
 //! catalogue stores only a hash of the secret, so only the response that creates a token contains the secret.
+//!
+//! A grant has *scopes*, which are the kinds of request that it allows (`read`, `write`, `admin` and `backup`), and the
+//! buckets to which they apply. A `Sender` is a stored token as the node knows it: its name and its grant.
 
 use std::num::NonZeroU64;
 
@@ -126,6 +129,7 @@ async fn set_with_chosen_secret(state: &HttpState, name: String, secret: String,
     }
 
     let access = state.service().access();
+    // Look for a token that already has this secret.
     if let Ok(existing) = access.sender(&secret) {
         if existing.name != name {
             let detail = format!("the access token {} already uses this secret", existing.name);

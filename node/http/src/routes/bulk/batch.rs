@@ -52,11 +52,13 @@ const BYTES_MAX: usize = 64 << 20;
 struct BatchRequest {
     /// The JSON text of each line, not yet parsed.
     lines: Vec<Bytes>,
+    /// Whether the body is newline-delimited JSON or an array.
     framing: Framing,
     /// Whether the 404 of a `get` line has an ETag.
     absent_etag: AbsentETag,
     /// The `Idempotency-Key` of the batch, from which each line derives its own.
     idempotency: Option<IdempotencyKey>,
+    /// What to do with a put whose `expires` time has already passed. That depends on the client's release.
     expired_puts: ExpiredPuts,
     request_id: String,
     /// The trace that every operation carries to the other nodes.
@@ -76,6 +78,7 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     let Call { state, id, .. } = call;
     let batch = Arc::new(BatchRequest::read(call).await?);
 
+    // The response is returned at once. Whatever the lines' task later sends to `pieces` becomes its body.
     let (pieces, mut response) = match batch.framing {
         Framing::Lines => stream::lines(),
         Framing::Array => stream::array(),
@@ -89,6 +92,9 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
 }
 
 /// Looks for a line that deserves a warning, on another thread if the batch is large.
+///
+/// Such a line is valid but probably not meant, such as one with an empty condition. The search comes first because the
+/// warning is a header, and the headers are sent before any line runs.
 async fn find_mistake(state: Arc<HttpState>, batch: Arc<BatchRequest>) -> Option<Mistake> {
     let bytes = batch.lines.iter().map(Bytes::len).sum();
     aside(bytes, move || first_mistake(&*state, &batch.client, &batch.lines)).await
@@ -142,12 +148,14 @@ pub(super) async fn read_text(
     timing.body = Some(began.elapsed());
 
     let text = json_body::decoded(&body?)?;
+    // Decoding UTF-16 can make the text longer than the body that the permit has counted.
     upload.grow_to(text.len().min(bytes_max))?;
     Ok((text, upload))
 }
 
 /// Splits a body into the texts of its lines. `request` is the word for the request in an error message.
 pub(super) async fn split(body: Bytes, request: &str, lines_max: usize) -> Result<Operations, Problem> {
+    // `aside` moves the work to another thread if the body is large.
     let operations = aside(body.len(), move || Operations::split(&body, lines_max)).await;
 
     operations.map_err(|error| {

@@ -66,6 +66,7 @@ struct BulkDelete {
     listing: ListingRequest,
     /// The options of each delete. They are a copy, because the listing changes its own when it reads the first page.
     options: RequestOptions,
+    /// Sends the body of the response, a piece at a time.
     pieces: BodySender,
     deleted: usize,
     is_sloppy: bool,
@@ -79,6 +80,7 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     let Call { state, parts, rest, id, timing, permit, .. } = call;
     let bucket = path::bucket(rest)?;
     let client = Client::of(&parts.extensions);
+    // The deletes run after the handler has returned, so their task takes over the request's admission permit.
     let admitted = std::mem::take(permit);
 
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
@@ -86,10 +88,14 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     refuse_empty_after(&query)?;
     params::refuse_metadata(&parts.headers)?;
     let headers = RondoHeaders::read(&parts.headers)?.of_many_keys()?;
+    // Checks that the bucket can serve requests, and counts this one towards its rate limits.
     state.admit_to(&bucket, &client)?;
 
+    // This writes who deleted which keys to the audit log and the event history.
     let record = DeleteRecord::new(&parts.extensions, id, &bucket, &query);
     let listing = ListingRequest::new(state, client, bucket, &query, &headers, timing.trace.clone())?;
+    // List from a majority, so that no acknowledged key is missed. `loads_values` makes the listing allow for the
+    // memory that the deletes need.
     let mut listing = listing.with_a_majority(state);
     listing.loads_values = true;
     let options = listing.options;
@@ -98,6 +104,7 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     let first = first.map_err(|problem| problem.outcome(Outcome::NotApplied))?;
 
     let (pieces, mut response) = stream::lines();
+    // Adds the headers that describe the listing's quorum. Only the listing of a group has `votes`.
     add_votes(response.headers_mut(), first.votes);
     if let Some(warning) = warning {
         warning.add_to(response.headers_mut());
@@ -254,6 +261,7 @@ async fn delete(
     _memory: Reservation,
 ) -> Result<bool, Problem> {
     retried(|| async {
+        // At a rate limit of the bucket or the access token, this waits instead of failing.
         let request = ObjectRequest::of_many(&state, &client, key.clone(), options).await?;
         let _admitted = state.admit(Class::Request, &client)?;
 

@@ -5,6 +5,10 @@
 //! of a group carries most values already, so those keys need no read.
 //!
 //! Watches and index queries use [`read`] to read their keys in the same way.
+//!
+//! A *page* is one portion of a listing's keys, and a *line* here is the JSON for one key. `LineForm` chooses between
+//! exact values, for a dump that is loaded again, and readable values with their ETag and context, for search results
+//! (*hits*).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -69,6 +73,7 @@ impl LineForm {
 /// A key that is being read. Dropping this cancels the read.
 struct RunningRead {
     bytes: u64,
+    /// If true, the line is sent by itself, and its memory stays reserved until it is gone.
     has_large_siblings: bool,
     /// Yields the key's line, which is empty if the key no longer has a value, or no longer matches the index query.
     line: JoinHandle<Result<Vec<u8>, Problem>>,
@@ -83,6 +88,7 @@ impl Drop for RunningRead {
 
 /// Collects the lines of one page in the order of their keys, and sends them to the client.
 struct PageSender<'a> {
+    /// Sends the body of the response, a piece at a time.
     pieces: &'a BodySender,
     /// The oldest read is at the front.
     running: VecDeque<RunningRead>,
@@ -245,6 +251,8 @@ async fn line_of(
 fn still_matches(selection: &Selection, object: &Object, now_us: u64, conflict: Conflict) -> bool {
     let Some(search) = &selection.search else { return true };
 
+    // These are the two steps of any query: a replica reduces the row to what the query needs, and the coordinator
+    // evaluates that.
     let row = search.reduce(object.clone(), selection.order);
     search.evaluate(row, selection.order, (now_us, conflict)).is_some()
 }
@@ -264,12 +272,15 @@ async fn admit_listed(
     // The page does not tell how many replicas have the object. Assuming none gives a context that is always safe.
     let n = request.bucket.n.get();
     let mut read = ReadAnswer { object: Box::new(object), acks: 0, n, sloppy: false, is_unanimous: false, store: None };
+    // Take expired versions out of the context, because another replica may have renewed them. For a register, the
+    // context names only the current version.
     read.withhold_expired(now_us, None);
     if request.bucket.is_linearizable() {
         registers::narrow_context(&mut read.object, now_us);
     }
     read.object.render();
 
+    // Counts the values towards the limits on bytes per second.
     request.note_bytes(state, || read.object.values_bytes());
     Ok((request, read))
 }

@@ -44,6 +44,7 @@ pub(super) async fn respond(
         return Ok(with_type(PAGE_TYPE, body).map(IntoBody::into_body));
     }
 
+    // `PAGE_TYPE` is the content type of all binary backup data. What `sender` sends becomes the response's body.
     let (sender, mut response) = stream::begin(PAGE_TYPE);
     *response.status_mut() = StatusCode::ACCEPTED;
     rondo_host::spawn(finish_late(state.clone(), request_id.to_owned(), sender, work));

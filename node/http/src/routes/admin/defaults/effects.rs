@@ -4,6 +4,9 @@
 //! The description has the N, R, W and regions of each bucket before and after the change (its [`Copies`]), the bytes
 //! that must be copied, and warnings about what clients can notice. *Places* are the regions' replica slots, and are
 //! empty in a cluster without regions.
+//!
+//! `Defaults::bucket` returns the properties of a bucket that follows all the defaults. A *level* is a value of R or W:
+//! `local-quorum` is a majority of the replicas in the client's site, and `each-quorum` a majority in every site.
 
 use std::sync::Arc;
 
@@ -239,6 +242,7 @@ fn own_properties_note(name: &str, bucket: &Bucket, after: &Copies) -> Option<St
 
 /// A bucket's N, R and W, and its number of replicas in each region.
 fn copies_of(bucket: &Bucket, places: &Places) -> Copies {
+    // A bucket uses the first N slots. With `eu=3 us=3` and N=4, it has three replicas in `eu` and one in `us`.
     let regions = by_region(&places.of_bucket(bucket.n));
     Copies { n: bucket.n.get(), r: bucket.r.to_string(), w: bucket.w.to_string(), regions }
 }

@@ -38,6 +38,8 @@ impl ExpiredPuts {
     }
 
     /// Responds to the put without storing it.
+    ///
+    /// `Reply::default()` is the response for success, a 204.
     pub(super) async fn answer(
         self,
         state: &HttpState,
@@ -65,6 +67,8 @@ impl ExpiredPuts {
         let probe = Write::of_body(state, request, put, Some(never)).await?;
         let refusal = match write::answer(state, probe, timing).await {
             Ok(reply) => return Ok(reply),
+            // return Err(Need:: => If no majority could be reached, the error says that it is the expired put that
+            // needs one.
             Err(problem) if problem.kind() == Kind::ConditionFailed => problem,
             Err(problem) => return Err(Need::ExpiredPut.explain(state, request, problem)),
         };

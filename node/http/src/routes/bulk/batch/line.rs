@@ -2,6 +2,10 @@
 //!
 //! The line is authorised, admitted and checked, and then becomes the same read or write as a single request, so that
 //! the same rules apply.
+//!
+//! A batch runs a fixed number of lines at a time. Beyond that it may start *extra* lines (`Weight::Extra`), which are
+//! plain overwrites. They count towards the node's *spare room*, a separate allowance that takes nothing from other
+//! clients.
 
 use std::sync::atomic::Ordering;
 
@@ -34,6 +38,8 @@ pub(super) struct LineResult {
     pub(super) status: u16,
     /// The JSON object for the response, without a newline.
     pub(super) text: Vec<u8>,
+    /// Whether the line succeeded, was turned away before it wrote anything, or failed otherwise. The scheduler uses
+    /// this to decide how many lines to run at a time, and whether to run this one again.
     pub(super) ending: Ending,
 }
 
@@ -100,6 +106,7 @@ fn check_access(state: &HttpState, line: &Line, batch: &BatchRequest) -> Result<
     // The batch's own request has already counted in place of one line.
     let is_paid = batch.has_paid_line.swap(false, Ordering::Relaxed);
     let class = if is_paid { Class::Free } else { Class::TokenRate };
+    // `admit` returns a 429 if the limit of the class is reached. `Free` has no limit.
     state.admit(class, &batch.client).map(drop)
 }
 
@@ -126,11 +133,13 @@ async fn carry_out(
     let Checked { asked: mut request, condition, read_conditions } = checked;
 
     let kind = verb(&line).kind();
+    // Counts the line towards the limits of its bucket, which may refuse it.
     request.admit(state, kind)?;
     request.has_spare_room = has_spare_room;
     request.idempotency_key = match idempotency {
         LineIdempotency::None => None,
         LineIdempotency::Key(key) => Some(key),
+        // An earlier line on this key has shown that another batch used the same `Idempotency-Key`.
         LineIdempotency::Reused => {
             return Err(objects::failed(state, Failure::IdempotencyKeyReused, &request, kind).into());
         }
@@ -138,6 +147,7 @@ async fn carry_out(
 
     let reply = match task {
         Task::Get => {
+            // Asks for the plain value. If the key has siblings, the result is a 409.
             let format = ResponseFormat::Value(None);
             let began = request.began();
             return match get::read(state, &request, began, siblings, &format, &read_conditions, timing).await {
@@ -148,7 +158,9 @@ async fn carry_out(
         Task::Write(operation) => {
             write::answer(state, Write::of_body(state, &request, operation, condition).await?, timing).await
         }
+        // A put whose `expires` time has passed. It is answered without being stored.
         Task::ExpiredPut(put) => Box::pin(expired_puts.answer(state, &request, put, condition, timing)).await,
+        // A put with `siblings`, which replace all versions of the key.
         Task::Replace(versions) => Box::pin(replace(state, *request, versions, *expired_puts, timing)).await,
     };
     Ok(reply?)

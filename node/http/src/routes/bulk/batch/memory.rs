@@ -71,6 +71,7 @@ impl LineMemory {
     /// Reserves memory for a line that runs beside earlier ones. `None` if the budget has no room now.
     pub(super) fn try_reserve(state: &HttpState, client: &Client, size: ValueSize) -> Option<Self> {
         let budget = &state.shared.budget;
+        // Reads of unknown size leave half of the budget free, for values that turn out to be larger than expected.
         if matches!(size, ValueSize::Estimated(_)) && !budget.has_room_for_unknown() {
             return None;
         }
@@ -84,6 +85,7 @@ impl LineMemory {
         let Some(wait_max) = self.wait_max else { return Ok(()) };
 
         let value_bytes = self.size.to_reserve(self.reservation.budget());
+        // `OPERATION_BYTES` is the memory that any running operation needs besides its value.
         budget::reserve(&self.reservation, OPERATION_BYTES + value_bytes, wait_max).await
     }
 
@@ -92,6 +94,7 @@ impl LineMemory {
     pub(super) fn may_keep(&self, bytes: usize) -> bool {
         // Base64 and escapes make a result somewhat larger than its value.
         let expected_bytes_max = Budget::SMALL_BYTES.max(2 * self.size.expected());
+        // A result of up to `SMALL_BYTES` always stays, because a reservation of that size never has to wait.
         if bytes <= expected_bytes_max {
             return true;
         }

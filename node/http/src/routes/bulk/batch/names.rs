@@ -56,7 +56,10 @@ impl LineKeys {
     }
 
     /// The idempotency key of the next line. Must be called once for each line, in order.
+    ///
+    /// `version` is the cluster version, if this node knows it. Receipts can record positions from `EXACT_BATCHES` on.
     pub(super) fn next(&mut self, index: usize, line: &Parsed, version: Option<ClusterVersion>) -> LineIdempotency {
+        // `Ok(None)` is a line without effect, and so a placeholder.
         if matches!(line, Ok(None)) {
             self.has_placeholders = true;
         }

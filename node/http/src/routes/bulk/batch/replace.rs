@@ -4,6 +4,13 @@
 //! [`replace`] checks the versions, reads the key from a majority to learn what to replace, and writes the versions
 //! with the context of that read. They become siblings: none of them replaces another. A linearizable bucket takes only
 //! one version, and needs no read.
+//!
+//! From cluster version `EXACT_BATCHES` on, a single write stores all versions. Before that, `one_by_one` sends a write
+//! for each.
+//!
+//! If the batch has an `Idempotency-Key`, the write of each version gets an id that is derived from it. A retry looks
+//! for these ids in what it reads. If it finds one, it replaces nothing, so that it cannot undo a write made since the
+//! first attempt.
 
 mod one_by_one;
 
@@ -31,6 +38,9 @@ const _: () = assert!(SIBLINGS_MAX == Bucket::SIBLINGS_MAX as usize);
 ///
 /// The versions replace what the read finds, and what their coordinator has by the time of the write. In a
 /// last-writer-wins bucket, the last version in the line wins.
+///
+/// An expired put is never stored. It succeeds only if the key has no value, or if it is the retry of a put that was
+/// stored in time.
 pub(super) async fn replace(
     state: &HttpState,
     mut request: ObjectRequest,
@@ -62,6 +72,7 @@ pub(super) async fn replace(
         one_by_one::write(state, &mut request, &line, &existing, timing).await?
     };
 
+    // Encodes the context and its citations as the token that the client gets.
     let sealed_context = request.tokens.seal_with_seen_fields(&request.key, &context, &citations.0);
     Ok(Reply { etag: ETag::of(dots), context: Some(sealed_context), is_replayed, ..Reply::default() })
 }
@@ -73,6 +84,7 @@ struct StoredVersions {
     context: CausalContext,
     /// The receipts that travel with the context, so that replicas recognise retries of the writes that it covers.
     citations: Citations,
+    /// Whether the replica has recognised a retry, and returned the result of the earlier attempt.
     is_replayed: bool,
 }
 
@@ -122,6 +134,7 @@ impl ExistingObject {
     ) -> Result<Self, Problem> {
         let mut write_ids = Vec::new();
         for index in 0..line.live.len() {
+            // The write is built only to learn its id, which is part of its *name*.
             if let Some(name) = line.prepare_write(state, request, index).await?.name() {
                 write_ids.push(name.id.get());
             }
@@ -130,6 +143,7 @@ impl ExistingObject {
         request.options.r = request.options.r.at_least_quorum(request.bucket.n, request.bucket.w);
         let read = get::fetch(state, request, timing).await.map_err(|failure| {
             let problem = failed(state, failure, request, RequestKind::Write);
+            // If no majority could be reached, the error says that it is the replacement that needs one.
             Need::Replacement.explain(state, request, problem)
         })?;
 
@@ -151,6 +165,7 @@ impl ExistingObject {
         if self.has_earlier_attempt() {
             return CausalContext::default();
         }
+        // This context covers every version that the read has found.
         self.read.object.seen().into_owned()
     }
 }

@@ -12,6 +12,9 @@
 //! A line can run more than once. If it was turned away while the batch had extra lines, it gets a *second turn* once
 //! those have ended. If a read finds a larger value than it has memory for, it runs again when it is the oldest line,
 //! because only that line may wait for memory.
+//!
+//! An extra line takes *spare room*, an allowance of the node that is separate from that for ordinary requests. A line
+//! is *turned away* if it is refused before it has written anything, for example by a full queue.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -69,7 +72,9 @@ enum TaskOutcome {
 struct Scheduler {
     batch: Arc<BatchRequest>,
     state: Arc<HttpState>,
+    /// Sends the body of the response, a piece at a time.
     pieces: BodySender,
+    /// Derives each line's idempotency key from that of the batch.
     idempotency_keys: LineKeys,
     /// The oldest line is at the front.
     running: VecDeque<RunningLine>,
@@ -82,6 +87,7 @@ struct Scheduler {
     measured_bytes: usize,
     /// Whether the last line got a 429. The next one then does not wait for memory, or a batch could wait for hours.
     was_refused: bool,
+    /// Tracks how the lines fare, and decides from that whether extra lines may start.
     width: Arc<Width>,
     /// Results that have not been sent yet.
     out: Vec<u8>,
@@ -195,6 +201,7 @@ impl Scheduler {
                 return Ok(self.memory_for_oldest(size));
             }
 
+            // The window is how many bytes of values one request may work on at a time.
             let fits_window = self.running_bytes + size.expected() <= budget.window();
             if fits_window && let Some(memory) = LineMemory::try_reserve(&self.state, &self.batch.client, size) {
                 return Ok(memory);
@@ -226,6 +233,7 @@ impl Scheduler {
 
         // Only a sample of the lines look on disk. If each waited for the disk here, they would no longer run at the
         // same time.
+        // `measure` may read the disk. `stored_bytes` returns only a size that is known without doing so.
         let measured = if index.is_multiple_of(USUAL_LINES) {
             self.state.service().measure(&key).await
         } else {
@@ -245,6 +253,7 @@ impl Scheduler {
             return None;
         }
 
+        // `reached` counts the situation, so that the simulator's tests can check that their runs get here.
         reached("extra lines");
         self.state.spare_room(self.batch.lines[index].len())
     }
@@ -281,15 +290,18 @@ impl Scheduler {
                 }
                 line::run(&state, &batch, line, idempotency, &started.weight, siblings, &mut timing).await
             };
+            // `contained` catches a panic, so that it fails only this line.
             let mut result = contained(request_id, first_turn).await.unwrap_or_else(panicked);
 
             let ending = result.as_ref().map_or(Ending::Failed, |result| result.ending);
+            // Fewer extra lines start while the node reads from its disk, whichever request caused the read.
             let has_read_disk = state.service().disk_jobs_total() != disk_jobs_before;
             let rows = if has_read_disk { Rows::OnDisk } else { Rows::InMemory };
             let gets_second_turn = width.end(started, ending, rows, began.elapsed());
 
             if gets_second_turn {
                 reached("second turns of lines");
+                // Waits until no extra line is running on the node.
                 let _turn = width.second_turn(&state.shared.spare_room).await;
                 let line = parse(&batch, index).await;
 
@@ -340,6 +352,7 @@ impl Scheduler {
 
         if let Some(name) = name {
             self.running_names.remove(&name);
+            // Another batch has used the same `Idempotency-Key`, so later lines on this key are refused too.
             if status == Kind::IdempotencyKeyReused.status() {
                 self.idempotency_keys.note_reuse(&name);
             }

@@ -188,6 +188,8 @@ impl Width {
 
     /// How many lines can finish in time, if one of `lines` concurrent lines took this long. Assumes the worst case, in
     /// which the time grows in proportion to the number of lines.
+    ///
+    /// For example, if one of 32 lines took 100 ms and the limit is 1 s, then 320 lines can finish in time.
     fn lines_in_time(&self, lines: usize, took: Duration, rows: Rows) -> usize {
         let work_max = match rows {
             Rows::InMemory => self.work_max,

@@ -2,6 +2,10 @@
 //!
 //! This is the fallback before cluster version 9, where a write can carry only one version. It is not atomic: the line
 //! can fail after some of its versions are stored.
+//!
+//! Such a line lists versions that replace everything that its key holds. The caller has checked them (`SiblingsLine`,
+//! whose *live* versions are those that have not expired), and has read the key from a majority (`ExistingObject`). The
+//! result (`StoredVersions`) has the dots and the context from which the client's ETag and context token are made.
 
 use rondo_coordinator::Outcome;
 use rondo_storage::versions::{CausalContext, Citations, Conflict, Dot};
@@ -25,6 +29,7 @@ pub(super) async fn write(
     let old_object = &existing.read.object;
     let has_idempotency_key = line.idempotency_key.is_some();
     let is_retry = existing.has_earlier_attempt();
+    // This covers what the read found. For a retry it is empty, so that writes made since the first attempt stay.
     let mut write_context = existing.context_to_replace();
 
     // These three collect the line's result.
@@ -43,6 +48,8 @@ pub(super) async fn write(
         // A replica may have recognised an earlier attempt that the read missed. This write has then replaced nothing
         // that the read found, so the client's context must not cover those versions.
         let may_be_unnoticed_retry = has_idempotency_key && !is_retry;
+        // `can_edit` is true for a bucket that supports patches and increments. `withhold` takes a version out of the
+        // context.
         if may_be_unnoticed_retry && !request.can_edit() {
             for version in &old_object.siblings {
                 old_object.withhold(version.dot, &mut written.context);
