@@ -54,7 +54,8 @@ use suspect::Accusation;
 
 /// Maximum number of members that get a registry change directly from the node where it was made.
 const DIRECT_SENDS_MAX: usize = 16;
-/// A pause of this node costs one point of local health, and another for each whole second, up to this many seconds.
+/// A pause of this node adds one penalty point to `Gossip::local_health`, and another for each whole second, up to this
+/// many seconds.
 const PAUSE_SECONDS_MAX: u8 = 2;
 
 /// The gossip state machine.
@@ -75,7 +76,7 @@ pub struct Gossip {
     /// The present time on a clock that stands still during pauses, so that a pause of this node does not look like
     /// silence of the others (G9). The times and deadlines in the other fields are on this clock.
     running_time: Duration,
-    /// Lengthens this node's timeouts while there are signs that it is slow itself.
+    /// Counts the signs that this node is slow itself as penalty points. Each point lengthens its timeouts.
     local_health: LocalHealth,
     /// The round trip to each member that is far away.
     distances: Distances,
@@ -83,7 +84,7 @@ pub struct Gossip {
     arrivals: BTreeMap<NodeId, Arrivals>,
     /// Members that have sent a request to this node since it started.
     reached_by: BTreeSet<NodeId>,
-    /// Members that this node has contacted, and that have not answered yet.
+    /// Members that this node has contacted, and that have not answered yet. Each such wait is a *probe*.
     probes: BTreeMap<NodeId, Probe>,
     /// The probes that this node makes as a helper, with their deadlines.
     indirect_probes: BTreeMap<IndirectProbe, Duration>,
@@ -105,7 +106,7 @@ pub struct Gossip {
     /// New registry entries from other nodes, which wait for the driver to make them durable.
     incoming: Vec<Entry>,
 
-    /// The order in which members are contacted. It differs between nodes.
+    /// The order in which members are contacted. It differs between nodes. Each contact is that member's *turn*.
     rotation: Vec<NodeId>,
     /// The index in `rotation` of the member to contact next.
     turn: usize,

@@ -20,6 +20,9 @@
 //! | `health/vitals.rs` | Has this disk failed? Is it slow or hung by absolute limits? Does this process keep stalling? |
 //! | `health/peers.rs` | Which peers have stalled, and which are asked to step down? |
 //! | `health/paths.rs` | Which paths lose large packets? |
+//!
+//! The monitor also tests the network path to each peer with large *echoes*, requests that the peer sends back. A path
+//! is *narrow* if it delivers only small packets, and a node is *isolated* if large packets reach none of its peers.
 
 mod disk;
 pub mod limits;
@@ -112,10 +115,12 @@ impl Monitor {
         actions.extend(self.probes.take_unsent().map(Action::Probe));
 
         let condition = self.own_condition(sample);
+        // A node is *stuck* if it gets no write done in time, so that even a slow peer is the better choice.
         if condition.is_stuck() {
             routing.stuck.push(sample.this);
         }
 
+        // *Findings* are what the operator is told. Stepping down for slowness becomes one only once it has lasted.
         let step_down_finding = self.step_down_report.update(&condition, sample.now);
         let findings = condition.findings(step_down_finding);
 
@@ -146,6 +151,7 @@ impl Monitor {
     /// Whether the driver should measure a sync of this node's disk.
     fn needs_own_sync(&self, sample: &Sample) -> bool {
         // In an idle cluster, no other write would show that a failed disk works again.
+        // `totals` is a reading of the counters, which about one sample a second has.
         if sample.totals.is_some_and(|totals| totals.last_write_failed) {
             return true;
         }

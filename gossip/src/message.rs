@@ -8,6 +8,9 @@
 //! 2. The message, encoded with postcard.
 //! 3. A *trailer*, which release 0.1.0 ignores. It has the message's cluster versions, one byte each, and then the
 //!    parts of its topology that later releases added, such as the former members and the replica slots (`versions`).
+//!
+//! A member's *record* (`NodeInfo`) has its address and other details, and the *member table* holds all records. An
+//! *update* is a new record, or a claim that a member is unreachable. To *probe* a node is to test whether it responds.
 
 pub(crate) mod bootstrap;
 pub(crate) mod upgrade;

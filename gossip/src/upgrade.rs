@@ -14,6 +14,10 @@
 //! The caller does the I/O. [`Upgrade::tick`] returns the requests to send, [`Upgrade::handle`] responds to one, and
 //! [`Upgrade::reply`] takes a response. Pledges are stored in [`Decisions::state`], which the caller makes durable
 //! before it sends a response. A request to the node itself takes the same path.
+//!
+//! The *settle time* is the setting `settle_s`, ten minutes by default. `Decisions` is this node's Paxos state machine
+//! for topologies: `known()` is the latest decided topology, and a `Position` identifies one of them. A *round* is here
+//! one set of polls, sent once a second.
 
 mod options;
 mod status;
@@ -51,7 +55,7 @@ pub struct Upgrade {
     /// The highest cluster version that this node's release supports.
     highest: ClusterVersion,
     options: UpgradeOptions,
-    /// See [`Upgrade::held`].
+    /// The highest version at which an operator has held the cluster. The hold ends once the cluster is above it.
     held: Option<ClusterVersion>,
     /// The last response of each member.
     responses: BTreeMap<NodeId, UpgradeReadiness>,
@@ -305,6 +309,7 @@ impl Upgrade {
             _ => return,
         };
 
+        // `renewed` is the same topology with the next epoch.
         if let Some(mut next) = topology.renewed() {
             next.raise_cluster_version(version);
             decisions.propose(next);

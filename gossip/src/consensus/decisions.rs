@@ -58,7 +58,7 @@ pub trait Decided: Clone + Eq + Serialize + DeserializeOwned {
     /// The number of the value. Each value has a higher one than its predecessor.
     fn epoch(&self) -> Epoch;
 
-    /// The recovery that the value belongs to.
+    /// The latest recovery in the chain up to this value. It is the default id if there has been none.
     fn recovery_id(&self) -> RecoveryId;
 
     /// The distinct nodes that decide the successor.
@@ -67,7 +67,8 @@ pub trait Decided: Clone + Eq + Serialize + DeserializeOwned {
     /// All nodes that must learn the value.
     fn members(&self) -> impl Iterator<Item = NodeId>;
 
-    /// The position in the chain.
+    /// The position in the chain. Positions are ordered by the *recovery count*, the number of recoveries so far, and
+    /// then by epoch. Two different recoveries with the same count have no order, which is a `Conflict`.
     fn position(&self) -> Position {
         Position { recovery: self.recovery_id(), epoch: self.epoch() }
     }
@@ -93,7 +94,8 @@ pub struct Decisions<T> {
     proposer: Option<Proposer<T>>,
     /// How the last proposal ended, until the caller takes it.
     outcome: Option<Outcome<T>>,
-    /// The highest round that this node has seen. Its next proposal begins above it.
+    /// The highest round that this node has seen. Its next proposal begins above it. A *round* is the number in a Paxos
+    /// ballot, and a proposer *outbids* another by using a higher one.
     round: u64,
     /// Requests that wait for the next [`Decisions::tick`].
     requests: Vec<(NodeId, Request<T>)>,
@@ -267,7 +269,9 @@ impl<T: Decided> Decisions<T> {
         let Some(proposer) = &mut self.proposer else { return Ok(()) };
         let decided = proposer.reply(from, request, vote, now);
 
-        // If no successor had been decided when the proposal began, the next decision lets this node vote again (G14).
+        // The votes may show that the known value had no successor when the proposal began. The next value is then
+        // decided after this node's start, so no forgotten vote can concern that value's successor. The node may
+        // therefore vote again once it learns the value (G14).
         if let Some(position) = proposer.without_successor() {
             self.acceptor.note_without_successor(position);
         }

@@ -7,6 +7,9 @@
 //! 1. A sends its *summary*, which has one hash for each bucket.
 //! 2. B replies with a *digest* (the key and the version) of each row in the buckets that differ.
 //! 3. A sends the rows that B lacks, and requests the rows that it lacks itself.
+//!
+//! The *member table* has each member's *record*, with its address. An *update* is news about one row, and an
+//! *exchange* is the heartbeat message that carries updates.
 
 use std::time::Duration;
 

@@ -6,6 +6,11 @@
 //!
 //! An accusation usually travels without the record, and only names its stamp. A node that lacks a record lists the
 //! member in the `wants` of its next exchange, and the other side then sends the record.
+//!
+//! An exchange also carries changed entries of the registry, and a hash of both the member table and the registry. If a
+//! hash differs from the receiver's, the receiver starts a comparison that finds the updates that either has missed.
+//!
+//! `local_health` counts the signs that this node is slow itself as penalty points, which lengthen its timeouts.
 
 use rondo_ring::NodeId;
 
@@ -86,6 +91,7 @@ impl Gossip {
         }
 
         self.members.set_disk(from, exchange.disk_used_bytes, exchange.disk_available_bytes);
+        // This ends every wait for the sender's answer, and this node's own accusation against it.
         self.on_sign_of_life(from);
 
         self.check_members_hash(from, exchange.members);
@@ -108,7 +114,8 @@ impl Gossip {
                 continue;
             }
 
-            // A claim that this node does not believe still counts as an accusation.
+            // This node does not believe that a member is down if it has just heard from it, or if all accusers are in
+            // one other zone. The claim then still counts as an accusation.
             if update.down && !self.believes_down(node, &update.accusers) {
                 update.down = false;
             }
@@ -117,15 +124,18 @@ impl Gossip {
                 UpdateEffect::Unchanged => {}
                 UpdateEffect::MissingRecord => missing_records.push(node),
                 UpdateEffect::Joined => {
+                    // Include the new member in those that this node contacts in turn.
                     self.track(node);
                     self.updates.push(node);
                 }
                 UpdateEffect::Renewed => {
+                    // A newer record refutes the accusations, so this node drops its own.
                     self.on_cleared(node);
                     self.updates.push(node);
                 }
                 UpdateEffect::Accused => {
                     self.updates.push(node);
+                    // This node may try to reach the accused member itself.
                     self.on_accused(node);
                 }
             }

@@ -200,7 +200,8 @@ impl Members {
         }
     }
 
-    /// Applies an update about another member. Must not be called for updates about this node.
+    /// Applies an update about another member. An update names a stamp, and may bring the record with that stamp,
+    /// accusers, and the claim that the member is down. Must not be called for updates about this node.
     pub(crate) fn apply(&mut self, update: Update) -> UpdateEffect {
         let Update { node, stamp, accusers, down, info } = update;
         if !self.allows(node) {
@@ -330,7 +331,7 @@ impl Members {
         &self.summary
     }
 
-    /// The digests of all rows in these buckets of the summary.
+    /// The digests of all rows in these buckets of the summary. A *digest* is here a row's id and version.
     pub(crate) fn digests(&self, buckets: &[u8]) -> Vec<Digest> {
         let this = Digest { node: self.this.id, stamp: self.this.stamp(), down: false };
         let others =

@@ -8,6 +8,9 @@
 //!    `suspect.rs` decides when an accused member is down.
 //!
 //! Every node has both roles: it probes for itself, and it helps others.
+//!
+//! A node that is slow itself would accuse healthy members. So `local_health` counts the signs of that as penalty
+//! points, and each point lengthens this node's timeouts.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -59,7 +62,7 @@ enum IndirectOutcome {
 }
 
 impl Gossip {
-    /// Contacts the next member in the rotation, if a turn is due.
+    /// Contacts the next member in the *rotation*, this node's fixed order of the members, if a turn is due.
     pub(super) fn probe_next(&mut self) {
         let now = self.now();
         if now < self.next_turn || self.rotation.is_empty() {
@@ -87,6 +90,7 @@ impl Gossip {
 
     /// Contacts a member, and starts waiting for its answer if a failure would be news.
     pub(super) fn probe(&mut self, node: NodeId) {
+        // A plain heartbeat, which neither sends nor requests the details of any particular member.
         let message = self.build_exchange(Some(node), &[], Vec::new());
         self.send(node, message);
 

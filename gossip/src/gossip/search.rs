@@ -42,6 +42,7 @@ impl Gossip {
 
     /// Asks every seed and one known member for all records. The member is one that is up, if there is any.
     fn ask_for_members(&mut self, members_up: &[NodeId]) {
+        // `rotation` lists all other members.
         let candidates = if members_up.is_empty() { &self.rotation } else { members_up };
         let member = self.random.pick(candidates).copied();
 
@@ -88,12 +89,16 @@ impl Gossip {
         for update in infos.into_iter().map(Update::of) {
             let node = update.node;
             if node == self.members.this().id {
+                // If the record is newer than this node's own, this node overrides it, or notes that a later process
+                // has taken its id.
                 self.on_own_update(&update);
                 continue;
             }
 
             match self.members.apply(update) {
+                // A new member is contacted in turn from now on.
                 UpdateEffect::Joined => self.track(node),
+                // A newer record refutes this node's claim that the member is unreachable, if it has made one.
                 UpdateEffect::Renewed => self.on_cleared(node),
                 UpdateEffect::Unchanged | UpdateEffect::MissingRecord | UpdateEffect::Accused => {}
             }

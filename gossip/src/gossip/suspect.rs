@@ -9,6 +9,9 @@
 //! One broken link or one isolated zone must not bring a member down. So step 3 needs two accusers, and they must be in
 //! two zones if the nodes that are up span several (G8). A node that sees no other node up cannot find a second
 //! accuser. It treats the member as *locally down*, and does not spread that verdict.
+//!
+//! A node that is slow itself would accuse healthy members. So `local_health` counts the signs of that as penalty
+//! points, and each point lengthens the wait in step 3.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -68,6 +71,7 @@ impl Gossip {
         }
 
         let is_accused = self.members.get(node).is_none_or(|member| !member.accusers.is_empty());
+        // `cut_off` has the members whose paths lose large packets. This node does not gossip with them.
         if self.cut_off.contains(&node) || is_accused || self.is_silent(node, running_time) {
             return Liveness::Suspect;
         }
@@ -75,12 +79,13 @@ impl Gossip {
         Liveness::Up
     }
 
-    /// Whether a member has been silent for unusually long, according to the φ failure detector.
+    /// Whether a member has been silent for unusually long, according to the φ failure detector. Judging by the
+    /// member's earlier messages, one silence in 10^φ is as long as the present one.
     fn is_silent(&self, node: NodeId, running_time: Duration) -> bool {
         let Some(arrivals) = self.arrivals.get(&node) else { return true };
 
-        // The statistics may stem from a smaller cluster, in which the member's turn came more often. So the member
-        // always gets a whole rotation, and a quarter more.
+        // The statistics may stem from a smaller cluster, in which the member was contacted more often. So the member
+        // always gets the time that this node takes to contact every member once, and a quarter more.
         let normal_silence = self.rotation_time() * 5 / 4;
         if arrivals.waited(running_time) <= normal_silence {
             return false;

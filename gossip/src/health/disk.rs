@@ -42,7 +42,8 @@ impl DiskComparison {
 
     /// Decides whether the disk is slow. The last result stands while the witnesses' answers are outstanding.
     pub(super) fn check(&mut self, sample: &Sample, limits: Limits, probes: &mut Probes) {
-        // A pause of the process is no fault of its disk. Pauses are underestimated, so they count twice.
+        // A *pause*, a time in which the process did not run, is no fault of its disk. The measured pause is shorter
+        // than the real one, so it counts twice.
         let own_time = sample.disk.sync_time.saturating_sub(2 * sample.recent_pause);
         if own_time < limits.late_sync() {
             self.compared_since = None;
@@ -55,6 +56,8 @@ impl DiskComparison {
         // The lower factor applies to a disk that is already slow, so that leadership does not move back and forth. It
         // also applies to syncs so long that requests would time out.
         let factor = if self.is_slow() || own_time >= STUCK_AFTER { STILL_SLOW_FACTOR } else { SLOW_FACTOR };
+        // However quick the witnesses are, a sync is not slow if it takes no longer than the shortest *failover delay*,
+        // the time for which a request waits for a silent peer.
         let limit = limits.failover_delay_min.max(witness_time * factor);
 
         self.slow_sync_time = if own_time > limit { Some(own_time) } else { None };
@@ -72,6 +75,7 @@ impl DiskComparison {
         let witnesses = sample.witnesses(sample.this);
         let mut times = Vec::new();
         for &witness in &witnesses {
+            // This asks the witness to sync, unless it was asked after `since`. The time is `None` until it answers.
             if let Some(time) = probes.measure(witness, Work::Sync, since) {
                 times.push(time);
             }

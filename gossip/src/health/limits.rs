@@ -13,6 +13,10 @@
 //!   done in time.
 //! - A path to a peer is *narrow* if it loses large packets but delivers small ones, and *open* if it delivers both. It
 //!   is tested with *echoes*, which the peer sends back unchanged.
+//!
+//! A *pause* is a time in which this process did not run. A *batch* is a set of requests that travel to a peer
+//! together. A peer is *near* if it is in this data centre, and *far* otherwise. A *finding* is a problem that the
+//! status shows.
 
 use std::time::Duration;
 

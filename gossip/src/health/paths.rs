@@ -12,6 +12,10 @@
 //!
 //! A narrow path is tested every second, and is open again after three large echoes in a row have come back. The echoes
 //! travel over TCP, so a path whose MTU is small but known to both ends delivers them.
+//!
+//! The file also decides whom the operator is told to check. If paths to several peers are narrow and none is open,
+//! this node may be *isolated*, and the fault is then its own. Otherwise the peer is blamed. A `Sample` holds the
+//! measurements for one check, including the echoes that have come back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -184,7 +188,7 @@ pub(super) struct Paths {
 impl Paths {
     /// Advances the tests that are in progress, and begins those that are due.
     pub(super) fn check(&mut self, sample: &Sample, actions: &mut Vec<Action>) {
-        // Peers may not understand echoes yet.
+        // Echoes begin with the cluster version `FULL_PACKETS`. Before it, peers may not understand them.
         if sample.cluster_version < ClusterVersion::FULL_PACKETS {
             return;
         }

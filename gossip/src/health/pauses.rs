@@ -79,8 +79,8 @@ impl Pauses {
         latest - self.all_pauses - self.unnoted_pause(now)
     }
 
-    /// For how long the process has recently been kept from running. This is its [pace](Pace::at) for work without a
-    /// disk.
+    /// For how long the process has recently been kept from running: the longest pause of the last moments, or one that
+    /// has recurred in the last three seconds. This is its [pace](Pace::at) for work without a disk.
     pub fn recent(&self, now: Duration) -> Duration {
         let noted = self.recent.at(now).unwrap_or_default();
         self.unnoted_pause(now).max(noted)

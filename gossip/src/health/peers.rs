@@ -9,6 +9,10 @@
 //!
 //! A peer that is sluggish, or that stalls again while it is recovering, is asked to *step down*: to let other replicas
 //! coordinate writes and lead keys. A node's *pace* is the time that it takes for some work at present.
+//!
+//! The check also passes on which nodes are *stuck* (they report that they get no write done in time), which have a
+//! full disk, and which are `silent` (even reads to them fail or are overdue). A *probe* is a small request that
+//! measures a peer. `Probes::measure` queues one, and returns its time at a later check, once the answer is there.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,7 +30,7 @@ use super::{Action, PeerSample, Sample, Traffic, Work};
 /// A peer may be about to stall once it has been silent for the failover delay divided by this.
 const DOUBT_DIVISOR: u32 = 10;
 
-/// What this node remembers of its near peers.
+/// What this node remembers of its *near* peers, those in its own data centre.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     /// When each peer that has not recovered yet was last found silent.
@@ -157,6 +161,7 @@ impl Peers {
     /// nodes would disagree on the leader. So the peer is asked to decline the requests of all nodes.
     fn ask_to_step_down(&mut self, sample: &Sample, node: NodeId, actions: &mut Vec<Action>) {
         let is_due = self.stepped_down_at.get(&node).is_none_or(|at| sample.now >= *at + STEP_DOWN_RENEWAL);
+        // Peers understand the request from this cluster version on.
         let is_supported = sample.cluster_version >= ClusterVersion::STEPPING_DOWN;
         if is_due && is_supported {
             actions.push(Action::AskToStepDown(node));
@@ -171,7 +176,8 @@ fn silence(peer: &PeerSample, now: Duration) -> Duration {
     peer.longest_wait(&Traffic::ALL).min(since_last_answer)
 }
 
-/// Whether some batch of requests has waited for this peer much longer than is usual for its kind.
+/// Whether some batch of requests has waited for this peer much longer than is usual for its kind. The *usual p95* is
+/// the median, over the near peers, of the 95th percentile of their response times.
 fn has_late_batch(sample: &Sample, peer: &PeerSample) -> bool {
     Traffic::ALL.iter().any(|&kind| peer.traffic[kind as usize].waited > LATE_P95S * sample.usual_p95(kind))
 }

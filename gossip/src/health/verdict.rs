@@ -67,7 +67,8 @@ pub enum Finding {
 pub struct Verdict {
     /// Why this node cannot write. `None` if it can.
     pub cannot_write: Option<Cause>,
-    /// The part that goes into the [`View`](rondo_ring::View), for the routing of requests.
+    /// What the routing of requests needs, such as which nodes are lagging and should be avoided. It goes into the
+    /// [`View`](rondo_ring::View).
     pub routing: Measurements,
     /// The peers whose paths lose large packets. [Gossip](crate::Gossip::set_cut_off) treats such a path as cut.
     pub narrow_paths: BTreeSet<NodeId>,
@@ -149,8 +150,7 @@ impl NodeCondition {
         None
     }
 
-    /// Whether this node gets no write done in time, so that even a slow peer is the better choice. See
-    /// [`Measurements::stuck`].
+    /// Whether this node is *stuck*: it gets no write done in time, so that even a slow peer is the better choice.
     pub(super) fn is_stuck(&self) -> bool {
         match self.cannot_write() {
             Some(Cause::FullDisk | Cause::FailedDisk | Cause::HungDisk | Cause::Isolated) => true,

@@ -72,7 +72,9 @@ impl Vitals {
             self.push(Interval::between(&previous, &totals));
         }
 
-        // The counters were read before the sample was taken. This is how long the measured sync had waited by then.
+        // Besides the counters, the node times single syncs of its own, from the moment that it queues them. `sync_age`
+        // is the age of the one in progress. The counters were read before the sample was taken, so this computes how
+        // long that sync had waited by then.
         let reading_age = sample.now.saturating_sub(totals.at);
         let sync_age = sample.disk.sync_age.saturating_sub(reading_age);
 

@@ -1,10 +1,11 @@
 //! The contents of the messages with which nodes bootstrap a cluster or join one.
 //!
 //! Nodes without a cluster, called *candidates*, find each other by exchanging [`Candidates`]. One of them then
-//! proposes a [`BootstrapRecord`], which the others accept. A node that joins later receives an [`Admission`].
+//! proposes a [`BootstrapRecord`], which the others accept. A node that joins later receives an [`Admission`]. A node's
+//! own *record* (`NodeInfo`) has its name, zone and addresses.
 //!
-//! Postcard does not encode the cluster versions in these types. They travel in the message's trailer, which release
-//! 0.1.0 ignores.
+//! Postcard, the wire encoding, leaves out the cluster versions in these types. They travel in the message's *trailer*,
+//! the bytes after that encoding, which release 0.1.0 ignores.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -51,7 +52,7 @@ pub struct CandidateAddress {
     pub node: NodeId,
     /// The peer address that the candidate advertises.
     pub peer_addr: String,
-    /// See [`NodeInfo::peer_socket`].
+    /// The IP address and port behind `peer_addr` at the moment, if `peer_addr` is a name.
     pub peer_socket: Option<SocketAddr>,
 }
 
@@ -79,6 +80,7 @@ impl BootstrapRecord {
         let mut topology = Topology::bootstrap_with(members, Arc::new(self.layout.clone()))?;
 
         // The cluster version must support the features that the topology uses: regions, and its replication factor.
+        // `places` are the replica slots, which only a cluster with regions has.
         let has_regions = !topology.places().is_empty();
         if has_regions && self.version < ClusterVersion::REGIONS {
             return Err(TopologyError::Version);

@@ -9,6 +9,14 @@
 //!    its losses and its compatibility. Empty parts at the end are left out.
 //!
 //! If all of the versions are the first cluster version, the trailer is empty.
+//!
+//! The *former members* are those that have gone. The *losses* record the recoveries that gave up a majority of a
+//! partition's replicas. The *compatibility* says whether clients still get the results of an earlier release, as they
+//! did before an upgrade. The `ClusterVersion` constants with these names are the versions with which the parts begin.
+//!
+//! An *introduction* is the message by which nodes without a cluster find each other, and a *bootstrap record*
+//! describes a cluster as it was formed. The file also has the two tests by which `Message::encode` chooses the first
+//! byte of a message, which makes older releases refuse what they would misread.
 
 use rondo_ring::regions::region_of;
 use rondo_ring::{ClusterVersion, Topology};

@@ -69,7 +69,8 @@ impl NodeInfo {
         Stamp { incarnation: self.incarnation, heartbeat: self.heartbeat }
     }
 
-    /// Raises this record's stamp, so that it is higher than both its present value and `above`.
+    /// Raises this record's stamp, so that it is higher than both its present value and `above`, such as the stamp that
+    /// an accusation names.
     pub(crate) fn raise_stamp(&mut self, above: Stamp) {
         // The step depends on the address. Two processes that start from copies of one data directory have the same id
         // and stamp, and member tables are compared by their stamps alone. With equal steps, no member would notice

@@ -9,6 +9,10 @@
 //! - [`in_flight`] has fixed limits on concurrent requests and on their bytes.
 //! - [`backlog`] refuses a request that would probably miss its timeout, given how fast the node is at present.
 //! - A bucket or an access token can have a limit on its requests per second.
+//!
+//! Once a handler knows the bucket, it also calls `HttpState::admit_to`, which checks that the bucket can serve
+//! requests at all. A `Problem` is an error response, and a client's `sender` is the state that the node keeps for its
+//! access token.
 
 pub(crate) mod backlog;
 pub(crate) mod budget;
@@ -45,7 +49,7 @@ const LARGE_BYTES: usize = 64 << 10;
 /// The kind of request or step to admit, which determines the limits that apply. Sizes are in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Class<'a> {
-    /// Always admitted, so that probes and operators get answers in an overload.
+    /// Always admitted, so that health checks and operators get answers in an overload.
     Free,
     /// A request on objects, or one of the operations of a request on many.
     Request,
@@ -55,16 +59,17 @@ pub(crate) enum Class<'a> {
     TokenRate,
     /// A request that counts against the rate limit of the bucket with this name.
     BucketRate(&'a str, &'a RateLimits),
-    /// A body that is about to be read; see [`Permit::grow_to`].
+    /// A body that is about to be read. Its permit begins at zero bytes, and is raised with [`Permit::grow_to`].
     Upload,
-    /// The value that a GET is about to wait for, at this time.
+    /// The value that a GET is about to wait for. Its size is estimated from the client's recent GETs, for which the
+    /// present time is needed.
     Download(Now),
     /// Values that wait to be sent.
     Response(usize),
     /// A transaction with a body of this size that waits for another one on the same key.
     Queued(usize),
-    /// A read that goes to the coordinator. For this class and the following ones, the caller reports the result with
-    /// [`Permit::complete`].
+    /// A read that goes to the coordinator. `Work` has its size and deadline. For this class and the following ones,
+    /// the caller reports the result with [`Permit::complete`].
     Read(Work),
     /// A write that goes to the coordinator.
     Write(Work),
@@ -86,7 +91,7 @@ pub(crate) enum Permit {
     Listing { _listing: Held, _request: Held },
     /// A request that the coordinator is working on.
     InBacklog(Admitted),
-    /// A part of the memory budget.
+    /// A part of the *memory budget*, the bytes that requests reserve before they handle large data.
     Reserved(Arc<Reservation>),
 }
 
@@ -126,7 +131,8 @@ impl HttpState {
             Class::Response(bytes) if bytes < LARGE_BYTES => Ok(Permit::Free),
             Class::Response(bytes) => hold(Limited::ResponseBytes, bytes),
             Class::Queued(bytes) => {
-                // The minimum size makes this limit on bytes also a limit on the number of queued transactions.
+                // Each transaction counts as at least the limit on bytes divided by the limit on requests. So this
+                // limit on bytes is also a limit on the number of queued transactions.
                 let counted_bytes = bytes.max(limits.bytes_per_request());
                 hold(Limited::QueuedBytes, counted_bytes)
             }
@@ -165,12 +171,16 @@ impl HttpState {
         key: Option<&Key>,
         client: &Client,
     ) -> Result<Option<Arc<RateLimits>>, Problem> {
+        // A grouped bucket is refused while members of an earlier release may run.
         path::check_upgraded(self, bucket)?;
+        // A lost bucket accepts only restores, and a bucket that is being converted accepts nothing.
         restoring::check(self, bucket, client)?;
+        // A bucket can ask for likely mistakes in a request's head to be refused with a 400.
         if let Some(mistakes) = &client.mistakes {
             mistakes.refuse_if_strict(&self.service().bucket(bucket))?;
         }
 
+        // This feeds the lists of the busiest buckets, keys and tokens.
         self.service().count_operation(bucket, key, client.token_name());
 
         let Some(rate) = self.service().buckets().rate_limits(bucket) else { return Ok(None) };

@@ -10,6 +10,10 @@
 //! - The connection has reached its maximum age ([`AgeLimit`]).
 //!
 //! It closes a connection at once if the node is at its connection limit, and a new connection replaces this one.
+//!
+//! A `ConnectionPermit` is the connection's place under that limit. `PerWorker` holds one HTTP server for each worker
+//! thread, and `here()` returns the current thread's. A `MovingStream` is a socket that follows its task from one
+//! worker to another. A request's *head* is its request line and headers, and a `Problem` is an error response.
 
 pub(crate) mod accept;
 pub(crate) mod dismissal;
@@ -125,6 +129,7 @@ async fn accept_tls(
     }
 
     let handshake = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+    // The HTTP version is chosen by the order in which the client offers its protocols.
     let config = identity.current().for_offer(handshake.client_hello().alpn().into_iter().flatten());
     handshake.into_stream(config).await
 }
@@ -138,7 +143,9 @@ async fn serve_http1(
     mut drain: watch::Receiver<bool>,
 ) {
     let state = http.here().state();
+    // The metrics count the connection as open until this is dropped.
     let _connected = state.counters().connected();
+    // Tells the guard whether a handler is working on a request.
     let busy = ActivityFlag::default();
     let guard = guard_stream(stream, http.here(), busy.clone(), permit.clone());
 
@@ -155,8 +162,9 @@ async fn serve_http1(
         async move {
             let mut response = answer.await;
 
-            // A 429 that closes the connection is never delayed. The rest of a large upload is only read for a short
-            // time, so a delayed response could be lost when the connection is reset.
+            // A busy worker delays its 429s, to slow down clients that retry at once. But a 429 that closes the
+            // connection is never delayed. The rest of a large upload is only read for a short time, so a delayed
+            // response could be lost when the connection is reset.
             if response.status() == StatusCode::TOO_MANY_REQUESTS && !response.headers().contains_key(CONNECTION) {
                 http.here().state().refusals.wait(response.status(), last_refusal).await;
             }

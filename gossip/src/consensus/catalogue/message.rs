@@ -1,4 +1,5 @@
-//! The messages that members send each other about the catalogue.
+//! The messages that members send each other about the catalogue. The catalogue is a chain of *editions*: each is one
+//! version of it that the voters have decided, and its `Position` says where it stands in the chain.
 //!
 //! Besides the Paxos messages that decide each [`Edition`], there are two downloads, which go page by page. One is for
 //! an edition's *base*, the snapshot to which the edition's recent changes apply. The other is for a member's gossiped
@@ -38,7 +39,8 @@ pub enum Request {
 /// The response to a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// The response about a decision. A node abstains from learning an edition until it has fetched its base.
+    /// The response about a decision. A node that is told of an edition whose base it lacks abstains: it learns the
+    /// edition only once it has fetched that base.
     Decision(decisions::Answer<Edition>),
     /// Names and values. `None` if the sender has another base.
     Base(Option<Page<(String, String)>>),

@@ -4,6 +4,10 @@
 //! registries of two members can differ. After the upgrade, one voter downloads every member's registry page by page,
 //! merges them, and proposes the result in one or more editions. The catalogue replaces the registries only once it has
 //! the entries of every member (G24).
+//!
+//! An *edition* is one decided version of the catalogue, and a `Draft` is the next edition while it is being built. A
+//! registry `Entry` has a name, a version that is based on its writer's clock, and a value. The value is `None` if the
+//! entry was deleted, as when a token is revoked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -103,7 +107,8 @@ impl Takeover {
         (prevails, entry.version, entry.value.as_deref())
     }
 
-    /// Writes as many of the merged entries that the draft lacks as fit. The edition is complete if all of them fit.
+    /// Writes as many of the merged entries that the draft lacks as fit. If all of them fit, the edition is marked
+    /// *complete*, which ends the import. Otherwise a later edition takes the rest.
     pub(super) fn fill(&self, draft: &mut Draft<'_>) {
         let differing = self.merged.values().filter(|entry| draft.value(&entry.name) != entry.value.as_deref());
         let mut writes: Writes = differing.map(|entry| (entry.name.clone(), entry.value.clone())).collect();
@@ -126,6 +131,8 @@ pub(super) fn registry_page(registry: &Registry, after: &str) -> Page<Entry> {
     Page::of(rest.cloned(), Entry::bytes)
 }
 
+// `Entries` lets callers read bucket properties and tokens in the same way from the catalogue and from a registry. A
+// registry's entries are only gossiped, not decided by the voters.
 impl Entries for Registry {
     fn value(&self, name: &str) -> Option<&str> {
         self.get(name)?.value.as_deref()

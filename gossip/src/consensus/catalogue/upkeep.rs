@@ -1,11 +1,15 @@
 //! The requests and proposals that the catalogue needs although no client has asked for them. They run on every tick.
 //!
+//! The catalogue is a chain of *editions*. Each edition names the voters that decide its successor by Paxos. `known()`
+//! is the latest edition that this node has, and `state()` holds its votes on the next. A `Situation` is the caller's
+//! view of the cluster: the topology, the members that are down, and whether this node serves requests yet.
+//!
 //! A node proposes a new edition in these cases:
 //!
 //! - It is *stalled*: it has been waiting for a decision for too long.
 //! - The chain has *forked*: a member knows another edition at the same position (G25).
 //! - It is the *driver*, the live voter with the smallest id, and has downloaded the members' registries, which the
-//!   catalogue must import after an upgrade (G24).
+//!   catalogue must import after an upgrade (G24). The field `takeover` runs that download.
 //! - It is the driver, and the topology has other voters than the catalogue (G23).
 //!
 //! If no majority of the catalogue's voters can vote any more, the topology's first voter proposes a *recovery*
@@ -64,6 +68,7 @@ impl Catalogue {
 
         let is_driver =
             driver(situation.topology.voters(), |voter| !situation.down.contains(&voter)) == Some(self.this);
+        // An edition is *complete* if the import of the registries is over.
         let imports_registries = is_driver && !self.known().is_complete();
         let registry_requests = if imports_registries {
             self.takeover.requests(situation.members())
@@ -78,7 +83,8 @@ impl Catalogue {
             self.requests.extend(registry_requests);
             self.report_lost_votes(situation, now);
 
-            // A node that is starting asks each member for its edition until that member responds.
+            // A node that is starting asks each member for its edition, until that member responds and so becomes one
+            // of the `informants`.
             if !situation.is_serving {
                 self.decisions.ask(situation.members().difference(&self.informants).copied());
             }
@@ -147,6 +153,8 @@ impl Catalogue {
 
     /// Whether an operator has given up the catalogue's voters, by recovering the topology or by removing most of them.
     fn are_voters_given_up(&self, situation: &Situation<'_>) -> bool {
+        // An edition records the epoch of the topology from which it took its voters. An epoch includes the number of
+        // recoveries so far.
         let followed = self.known().topology;
         let current = situation.topology.epoch();
         if current <= followed {

@@ -1,4 +1,6 @@
 //! The Paxos acceptor: it keeps the latest decided value that this node knows, and the node's votes on the next one.
+//! The values, of type `T`, are topologies or versions of the catalogue. They form a chain, in which each has a
+//! `Position`.
 //!
 //! Paxos requires that an acceptor never forgets a vote, but a node may have been restored from an old copy of its
 //! disk. So after each start, the acceptor abstains until one of two things happens (G14):
@@ -7,7 +9,10 @@
 //! - The acceptor learns a value that was decided after the start. The node cannot have voted on that value's successor
 //!   before the start, so any votes that it has forgotten no longer matter.
 //!
-//! The acceptor also agrees to *recoveries*, which continue the chain after a majority of the voters is lost (G16).
+//! The acceptor also agrees to *recoveries*, which continue the chain after a majority of the voters is lost. A
+//! recovery needs the agreement of all remaining members, the *survivors* (G16). Recoveries are numbered by a *count*,
+//! and positions are ordered by that count before their epoch. Two different recoveries with one count are a
+//! `Conflict`.
 
 use std::cmp::Ordering;
 
@@ -72,12 +77,12 @@ impl<T: Decided> Acceptor<T> {
         self.is_confirmed && !self.state.lacks_votes
     }
 
-    /// See [`super::Decisions::confirm_disk`].
+    /// Notes that the disk is the one that this node last wrote, so no vote is forgotten.
     pub(super) fn confirm_disk(&mut self) {
         self.is_confirmed = true;
     }
 
-    /// See [`super::Decisions::distrust_disk`].
+    /// Notes that the disk is an old copy. The node abstains until it learns a value that is decided from now on.
     pub(super) fn distrust_disk(&mut self) {
         self.state.lacks_votes = true;
         self.without_successor = None;
@@ -88,7 +93,7 @@ impl<T: Decided> Acceptor<T> {
         self.without_successor = Some(position);
     }
 
-    /// See [`AcceptorState::pledge`].
+    /// Pledges to run only releases that support `version`, until the next value is decided.
     pub(super) fn pledge(&mut self, version: ClusterVersion) {
         self.state.pledge = self.state.pledge.max(Some(version));
     }

@@ -72,8 +72,9 @@ pub enum Answer<T> {
     Outbid(Ballot),
     /// The sender does not know the value that names the voters. It can vote once it has received that value.
     Behind,
-    /// The sender does not vote, because its disk may lack votes (G14).
+    /// The sender does not vote, because it may have been restored from an old disk and have forgotten votes (G14).
     Abstained,
-    /// The sender belongs to another recovery, or has agreed to another one.
+    /// Two competing recoveries exist: the sender's chain continues from another one than the requester's, or the
+    /// sender has agreed to another one.
     Conflict(Conflict),
 }

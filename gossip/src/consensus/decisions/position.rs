@@ -4,6 +4,8 @@
 //! *recovery* continues the chain without them, and must override anything that they may have decided. So recoveries
 //! are counted, and positions are ordered by that count first. Two different recoveries with the same count have no
 //! order, which is a [`Conflict`].
+//!
+//! A *chain* is the sequence of topologies, or of versions of the catalogue, that the voters decide one after another.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -25,7 +27,7 @@ pub struct RecoveryId {
 /// The position of a value in the chain. Gossip carries it, so that a node notices when it lacks a decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
-    /// The recovery that the value belongs to.
+    /// The latest recovery in the chain up to this value.
     pub recovery: RecoveryId,
     /// The epoch of the value.
     pub epoch: Epoch,

@@ -141,6 +141,7 @@ impl<T: Decided> Proposer<T> {
         now: Duration,
     ) -> Option<T> {
         match (request, response) {
+            // The voter does not have `known` yet, and cannot vote on its successor until it does.
             (_, Answer::Behind) => {
                 self.catching_up.insert(from);
                 self.requests.push((from, Request::Learn(self.known.clone())));
@@ -244,6 +245,7 @@ impl<T: Decided> Proposer<T> {
     fn on_outbid(&mut self, other: Ballot, now: Duration) {
         self.round = self.round.max(other.round);
         if other > self.ballot && !matches!(self.phase, Phase::Pause) {
+            // `YIELD` is the minimum time for which a proposer of this type of value gives way to another.
             self.pause(now + T::YIELD);
         }
     }

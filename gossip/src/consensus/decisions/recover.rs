@@ -57,6 +57,8 @@ fn remaining_members(topology: &Topology, lost: &BTreeSet<NodeId>) -> BTreeSet<N
     remaining.map(|member| member.id).collect()
 }
 
+// `Decisions` is this node's Paxos state machine. `known()` is the latest decided topology that it has, and `recover`
+// starts asking the survivors to agree.
 impl Decisions<Topology> {
     /// Proposes to continue without the `lost` members and their data. All other members must agree. The
     /// [outcome](Outcome::of_recovery) follows within seconds.
@@ -71,6 +73,8 @@ impl Decisions<Topology> {
         now: Duration,
     ) -> Result<Recovery, RecoverRefused> {
         let survivors = survivors(self.known(), lost, |node| down.contains(&node))?;
+        // This only computes the `Recovery`, which holds the topology without the lost members. Its count is above that
+        // of the last recovery that this node has agreed to.
         let recovery = self.known().recover_again(self.agreed_recovery_count(), &survivors, random, by)?;
 
         // Fail at once if a survivor is down. While this node waited for its agreement, it could propose nothing else,

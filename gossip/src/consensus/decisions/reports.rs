@@ -9,6 +9,10 @@
 //! - Every member collects requests with [`Reports::request`], and builds its report with [`Reports::report`]. A
 //!   request stays in the report until the topology reflects it, or until it expires.
 //! - The driver receives reports with [`Reports::take`], and summarises them with [`Reports::facts`].
+//!
+//! The reports serve a second purpose. A node that may have been restored from an old disk *abstains*: it does not
+//! vote, because it may have forgotten votes. The driver holds back membership changes while a live member abstains. It
+//! also notices when so many voters abstain that only a *recovery*, a decision by all members, can continue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,8 +40,8 @@ const JOIN_AGE_MAX: Duration = QUIET;
 /// A request to join counts only once the node has repeated it at least this much later. A single request may have been
 /// delayed for a long time, and if this process was paused, many old ones arrive at once.
 const JOIN_REPEATED_AFTER: Duration = Duration::from_millis(300);
-/// A request to stay is kept for this time even if the member is not leaving. The request to leave that it cancels may
-/// have been made at another node, and may not have been carried out yet.
+/// A request to *stay* cancels a member's request to leave. It is kept for this time even if the member is not leaving,
+/// because the request to leave may have been made at another node, and may not have been carried out yet.
 const STAY_MIN: Duration = Duration::from_secs(15);
 /// Maximum number of requests at one node.
 const REQUESTS_MAX: usize = 256;
@@ -68,8 +72,8 @@ pub struct Report {
     pub requested: Vec<RequestedChange>,
     /// Whether the member does not vote, because its disk may lack votes (G14).
     pub abstains: bool,
-    /// The [change of a replication factor](Topology::shedding) after which the member has removed the rows that it is
-    /// no longer a replica of.
+    /// When a replication factor changes, members *shed* the rows that they are no longer replicas of. This is the
+    /// epoch of the [change](Topology::shedding) for which the member has finished doing so.
     pub shed: Option<Epoch>,
 }
 
@@ -325,8 +329,8 @@ impl Reports {
 
         let mut open = Vec::new();
         for last in self.received.values() {
-            // A member that does not know the current membership may repeat a request that is already carried out. If
-            // another request has reversed that change, the two would otherwise take turns.
+            // A member that does not know the current membership may repeat a request that is already carried out, such
+            // as "A leaves". If "A stays" has reversed that change since, the stale request would make A leave again.
             let is_informed = last.report.installed >= self.membership.unchanged_since;
             if !last.is_fresh(now) || !is_informed {
                 continue;

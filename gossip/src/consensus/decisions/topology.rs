@@ -3,6 +3,9 @@
 //!
 //! A node that starts may have been restored from an old copy of its disk, and so may have forgotten votes. It abstains
 //! until the other members have confirmed its disk, or until a new topology has been decided (G14).
+//!
+//! `Decisions` is one node's Paxos state machine, and `known()` is the latest decided topology that it has. The
+//! *driver* is here not the code that does I/O, but the voter that proposes changes: the live one with the smallest id.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +36,7 @@ impl Decided for Topology {
 
 impl AcceptorState<Topology> {
     /// The cluster version that a release must support to run with this state. An accepted topology counts, because it
-    /// may already be decided.
+    /// may already be decided. So does a *pledge*, the node's promise not to be downgraded while the version is raised.
     pub fn version_needed(&self) -> ClusterVersion {
         let mut needed = self.known.cluster_version();
         if let Some((_, accepted)) = &self.accepted {
@@ -47,7 +50,7 @@ impl AcceptorState<Topology> {
 }
 
 impl Decisions<Topology> {
-    /// See [`AcceptorState::pledge`].
+    /// Pledges to run only releases that support `version`, until the next topology is decided (G18).
     pub(crate) fn pledge(&mut self, version: ClusterVersion) {
         self.acceptor.pledge(version);
     }

@@ -62,7 +62,7 @@ struct BacklogState {
     bytes_in_flight: u64,
     /// The bytes of all requests that were ever completed.
     bytes_completed: u64,
-    /// When the last fast request ended.
+    /// When the last request that took less than `FAST` ended. A `Now` is a point in time.
     last_fast: Now,
     /// The bytes that were admitted after `last_fast`. Earlier requests that are still in flight have been overtaken.
     bytes_since_fast: u64,
@@ -172,6 +172,7 @@ impl BacklogState {
 
     /// Whether the node, at its present pace, would need too long for the requests that are queued ahead of this one.
     fn would_miss_deadline(&self, work: Work) -> bool {
+        // The minimum leaves out the overtaken requests: no more is queued than was admitted since the last fast one.
         let queued_bytes = self.bytes_in_flight.min(self.bytes_since_fast);
         if queued_bytes < BYTES_MIN {
             return false;
@@ -184,6 +185,7 @@ impl BacklogState {
             return false;
         }
 
+        // For example, a node that has completed 6 MB in 3 s completes 4 MB in an allowed time of 2 s.
         let bytes_in_time = self.pace.bytes as f64 * allowed.div_duration_f64(self.pace.took);
         queued_bytes as f64 >= bytes_in_time
     }
@@ -244,6 +246,7 @@ impl Ending {
                 | Failure::TooManySiblings { .. }
                 | Failure::NotANumber
                 | Failure::Document(_)
+                // Not the overtaking of this file: a later line of the same batch has taken effect on the key.
                 | Failure::Overtaken,
             ) => Self::Completed,
             Err(_) => Self::Failed,

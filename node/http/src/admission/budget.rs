@@ -3,6 +3,9 @@
 //! The budget is a number of bytes that requests share, and a [`Reservation`] is one request's part of it. A request
 //! waits for the memory of one operation, so that it always makes progress. It runs further operations at the same time
 //! only while the budget has room for them.
+//!
+//! One access token can use only a share of the budget. A client's `sender` stands for its token, and a `Problem` is an
+//! error response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,8 +31,9 @@ impl HttpState {
         self.shared.budget.reservation(token_hash)
     }
 
-    /// Waits for the memory of a patch or an addition. However small its body is, it rewrites the whole stored value.
-    /// Returns `None` if the stored value is small, or if its size is not known here.
+    /// Waits for the memory of a patch or an increment. However small its body is, it rewrites the whole stored value,
+    /// and holds `WRITE_COPIES` copies of it, for the commit log and the other replicas. Returns `None` if the stored
+    /// value is small, or if its size is not known here.
     pub(crate) async fn reserve_edit(
         &self,
         client: &Client,

@@ -42,7 +42,8 @@ pub(crate) struct CatchUpTurn {
 struct WaitingWatcher<'a>(&'a AtomicUsize);
 
 impl CatchUps {
-    /// Turns get this many bytes together, and what is remembered afterwards gets half as many.
+    /// Turns get `bytes_max` together, at `CATCH_UP_BYTES` each, but there are always 1 to `TURNS_MAX` turns. What
+    /// watchers remember afterwards gets half as many bytes.
     pub(crate) fn new(bytes_max: u64) -> Arc<Self> {
         let bytes = usize::try_from(bytes_max).unwrap_or(usize::MAX).clamp(CATCH_UP_BYTES, TURNS_MAX * CATCH_UP_BYTES);
         let turns = Arc::new(Semaphore::new(bytes / CATCH_UP_BYTES));

@@ -146,12 +146,12 @@ impl OpenConnections {
         Some(connection)
     }
 
-    /// Makes room for `client` if another client has far more connections.
+    /// Makes room for `client` if another client has far more connections. A *client* is here a source address.
     fn make_room_from_larger_client(&mut self, client: ClientAddress, now_us: u64) -> Option<PermitSource> {
         let displaced = self.shares.displaced_by(client, self.connections.len())?;
 
-        // The larger client may have used up the candidates although more connections are idle. Scan again at once,
-        // rather than close a busy connection.
+        // The new connections of the larger client may have used up the candidates, although more connections are idle.
+        // Scan again at once, rather than close a busy connection.
         if self.has_more_idle {
             self.next_scan_us = now_us;
             if self.replace_idle(now_us) {

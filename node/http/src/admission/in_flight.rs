@@ -2,10 +2,12 @@
 //!
 //! Admission control takes a part of a limit for a request ([`Limits::take`]), and the part is returned when its
 //! [`Held`] is dropped. Every amount is counted twice: for the node, and for the client's access token if it has one.
-//! In the code, a client's `sender` is the state that the node keeps for its access token.
+//! In the code, a client's `sender` is the state that the node keeps for its access token, and an `InFlight` is one set
+//! of these counters.
 //!
-//! One access token cannot use up a limit: it may hold three times as much as is still free. Alone, it thus gets three
-//! quarters, and two such tokens leave a seventh. (Choudhury and Hahne, *Dynamic queue length thresholds*, 1998.)
+//! One access token cannot use up a limit: it may hold three times as much as is still free. With a limit of 700, one
+//! token can thus hold 525 and leave 175 free, and two can hold 300 each and leave 100. (Choudhury and Hahne, *Dynamic
+//! queue length thresholds*, 1998.)
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,7 +30,7 @@ pub(crate) struct Limits {
     bytes_max: u64,
 }
 
-/// Maximum number of listings in flight. Their pages count in the memory budget.
+/// Maximum number of listings in flight. The bytes of their pages are limited separately, by the node's memory budget.
 const LISTINGS_MAX: u64 = 512;
 /// A GET holds its value about this many times: once from each replica, and in the response.
 const READ_COPIES: u64 = 4;
@@ -93,6 +95,7 @@ impl Limits {
 
     /// Notes the bytes that a GET has found, for [`Self::expected_read`].
     pub(crate) fn note_read(&self, bytes: usize, client: &Client, now: Now) {
+        // Small values take little memory even all together, so they count as nothing.
         let counted_bytes = if bytes < LARGE_BYTES { 0 } else { bytes as u64 };
         self.read_size(client).note(counted_bytes, now);
     }

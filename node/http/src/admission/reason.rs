@@ -19,8 +19,11 @@ macro_rules! reasons {
 }
 
 reasons! {
+    /// Too many client connections are open.
     Connections = "connections",
+    /// The process is close to its memory limit.
     Memory = "memory",
+    /// Too many requests are in flight. The next five are likewise fixed limits on what is in flight.
     Requests = "requests",
     Listings = "listings",
     UploadBytes = "upload_bytes",
@@ -29,12 +32,17 @@ reasons! {
     QueuedTransactions = "queued_transactions",
     /// The access token has its share of one of the limits from `Requests` to `QueuedTransactions`.
     TokenShare = "token_share",
+    /// The bytes that requests may reserve for large data are used up, or the access token's share of them is.
     MemoryBudget = "memory_budget",
+    /// The access token has reached its rate limit.
     TokenRate = "token_rate",
+    /// The bucket has reached its rate limit.
     BucketRate = "bucket_rate",
+    /// So many requests are waiting for disks or other nodes that this one would probably fail.
     Backlog = "backlog",
     /// A queue behind the HTTP server is full, on this node or on a replica.
     Queues = "queues",
+    /// Too many buckets are being watched on this node.
     Watches = "watches",
     /// Too many changes of buckets or tokens wait for the voters.
     Changes = "changes",

@@ -58,6 +58,7 @@ impl RefusalPace {
             return;
         }
 
+        // Each worker has a runtime of its own, in which it is thread 0.
         let worked = Handle::current().metrics().worker_total_busy_duration(0);
         let wait = self.0.lock().refuse(last, Instant::now(), worked);
         if !wait.is_zero() {

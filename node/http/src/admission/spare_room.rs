@@ -55,7 +55,8 @@ impl SpareRoom {
 impl HttpState {
     /// Takes room for an extra line of this size, if there is any.
     pub(crate) fn spare_room(&self, text_bytes: usize) -> Option<Room> {
-        // When many writes are in flight, they already share their disk syncs.
+        // `writes` is the *backlog*: the writes that this node is coordinating. If there are many, they already share
+        // their disk syncs, so extra lines would gain nothing.
         if !self.shared.writes.is_short() {
             return None;
         }

@@ -3,6 +3,8 @@
 //! Each route states what it needs as a [`Need`], and the router calls [`check`] before the handler. A valid token
 //! yields a [`Sender`], whose *grant* lists its scopes (such as `read` or `admin`) and the buckets that they apply to.
 //! Handlers ask the resulting [`Client`] what their responses may reveal. `docs/guides/access.md` lists the scopes.
+//!
+//! A `Sender` is the state that the node keeps for one access token, and a `Problem` is an error response.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -27,7 +29,7 @@ use crate::state::HttpState;
 /// What the access token of a request must allow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Need {
-    /// No token: for probes, and for pages that say nothing about the cluster.
+    /// No token: for health checks, and for pages that say nothing about the cluster.
     Nothing,
     /// Any token will do. The handler may look at it more closely.
     Token,
@@ -45,9 +47,10 @@ pub(crate) enum Need {
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
     sender: Option<Arc<Sender>>,
-    /// Whether the request has `Rondo-Restoring: true`.
+    /// Whether the request has `Rondo-Restoring: true`, which lets it through to a bucket whose data is lost.
     is_restoring: bool,
-    /// The likely mistakes in the head of its request. Each line of a batch applies them to its own bucket.
+    /// The likely mistakes in the head of its request. A bucket may refuse a request for them, so each line of a batch
+    /// applies them to its own bucket.
     pub(crate) mistakes: Option<Arc<Mistakes>>,
 }
 
@@ -113,6 +116,7 @@ impl Client {
     }
 }
 
+// Through `Audience`, the code in `node/server` asks what it may show to this client.
 impl Audience for Client {
     fn sees_bucket(&self, bucket: &str) -> bool {
         self.sees_bucket(bucket)
@@ -127,7 +131,8 @@ impl Audience for Client {
     }
 }
 
-/// Checks the access token of a request, and notes its sender for [`Client::of`].
+/// Checks the access token of a request, and notes its sender for [`Client::of`]. `found` is the route that the request
+/// matches. The request also counts against the token's rate limit, so the error can be a 429.
 pub(crate) fn check(state: &HttpState, parts: &mut Parts, found: Found) -> Result<Client, Problem> {
     let need = found.need();
     if !needs_token(state, need) {

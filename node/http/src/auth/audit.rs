@@ -7,6 +7,8 @@
 //!
 //! Requests from *strangers*, clients without an administrator's rights, go to a file of their own. The log has a
 //! limited size, so they could otherwise push out the entries of administrators.
+//!
+//! A request's *sender* is its access token, with the token's name and its *grant* of scopes.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
@@ -34,7 +36,7 @@ pub(crate) enum Audit {
     Token,
     /// An administrator reads the replicas of a key.
     Read,
-    /// A page of a backup.
+    /// A *page* of a backup: one of the many requests with which a backup reads the data, piece by piece.
     Page,
     /// A delete of many keys. Its handler writes the entry, with the number of keys. It is recorded here only if its
     /// access token is refused.
@@ -110,7 +112,8 @@ pub(crate) struct AuditNote<'a> {
 }
 
 impl AuditNote<'_> {
-    /// Whether the request gets an entry. Call this only once, because it uses up the sender's turn for a backup page.
+    /// Whether the request gets an entry. Call this only once: for a backup page, a true result also keeps the sender's
+    /// further pages out of the log for a minute.
     fn claims_entry(&self) -> bool {
         let sender = self.request.sender();
         match self.request.kind {

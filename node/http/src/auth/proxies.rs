@@ -29,7 +29,8 @@ pub(crate) fn forbid_caching(headers: &mut HeaderMap) {
 pub(crate) fn check_path(parts: &Parts) -> Result<(), Problem> {
     let Some(sent) = parts.headers.get(SENT_PATH) else { return Ok(()) };
 
-    // The router may have removed a trailing slash, which is not the proxy's doing.
+    // The router may have removed a trailing slash, which is not the proxy's doing. It then keeps the original URI as
+    // an `ArrivedUri`.
     let arrived = match parts.extensions.get() {
         Some(ArrivedUri(uri)) => uri,
         None => &parts.uri,

@@ -91,6 +91,7 @@ fn refuse(stream: &TcpStream, http: &SharedHttpState) {
         Kind::Refused(Reason::Connections),
         format!("{connections} connections are open, which is the limit"),
     );
+    // No request has been read, so `-` stands in for the request id.
     let _ = stream.try_write(&problem.raw("-"));
 }
 
