@@ -49,6 +49,7 @@ pub struct SharedHttpState {
     pub(crate) spare_room: SpareRoom,
     /// Limits the watchers that are catching up on earlier changes.
     pub(crate) catch_ups: Arc<CatchUps>,
+    /// Adds the CORS headers for web pages from `cors_origins`.
     pub(crate) cross_origin: Option<CorsLayer>,
     pub(crate) cors_origins: Vec<String>,
     /// The names that a request may have in `Host`, which keeps foreign web pages out. Empty if clients need access
@@ -56,7 +57,9 @@ pub struct SharedHttpState {
     pub(crate) allowed_hosts: Vec<String>,
     /// Whether `/metrics` needs no access token.
     pub(crate) public_metrics: bool,
+    /// Logs the requests that take too long.
     pub(crate) slow: SlowLog,
+    /// The process's log, through which operators read its last lines and change its level.
     pub(crate) log: Log,
     /// Notified repeatedly while the node is not ready, so that idle client connections close.
     pub(crate) not_ready: Notify,
@@ -138,9 +141,11 @@ pub(crate) struct HttpState {
     pub(crate) shared: Arc<SharedHttpState>,
     /// The reads that wait for the coordinator. Each worker has its own backlog, so that reads share no lock.
     pub(crate) reads: Arc<Backlog>,
+    /// Spaces out the responses with which this worker refuses requests.
     pub(crate) refusals: RefusalPace,
     /// The counters of this worker.
     pub(crate) shard: Arc<Shard>,
+    /// Makes the ids of requests and of writes.
     ids: RequestIds,
 }
 

@@ -39,7 +39,8 @@ pub(crate) struct Route {
 
 impl Route {
     /// Whether the response depends on the members or the catalogue, which a node lacks until it is admitted to a
-    /// cluster. Probes, pages and the log work before then, because they show why the node is waiting.
+    /// cluster. The health probes, the web pages and the log work before then, because they show why the node is
+    /// waiting.
     pub(crate) fn needs_cluster(&self) -> bool {
         let is_log = matches!(self.handler, Handler::readLog | Handler::setLogLevel);
         let is_probe_or_page = matches!(self.need, Need::Nothing | Need::Metrics);

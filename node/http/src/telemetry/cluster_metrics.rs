@@ -30,6 +30,7 @@ pub(crate) struct ClusterMetrics {
     advice: Vec<Advice>,
     regions: Vec<Region>,
     upgrade: Option<Upgrade>,
+    /// The partitions that this node is copying, has yet to copy, or is removing.
     transfers: Progress,
     /// The share of its quota that the fullest bucket uses. Any token may read the metrics, so they name no bucket.
     quota_ratio: f64,
@@ -71,6 +72,7 @@ impl ClusterMetrics {
             gauges(encoder, name, help, None, values)
         };
 
+        // `places` is the number of replica slots that the region has.
         by_region("region_places", "Owners that a key can have in a region", |region| region.places.into())?;
         by_region("region_members", "Members of a region", |region| region.members as f64)?;
         by_region("region_members_up", "Members of a region that are not down", |region| region.up as f64)?;

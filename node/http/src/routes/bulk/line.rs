@@ -3,6 +3,9 @@
 //! A *line* is one operation in JSON, such as `{"op":"get","bucket":"fruit","key":"apple"}`. Once `rondo_lines` has
 //! parsed it, both routes call [`check_scopes`] and [`check`]. These turn the line into the same [`KeyRequest`] as a
 //! single GET, PUT or DELETE, so that the same rules apply to its options and conditions.
+//!
+//! A batch also calls `first_mistake` before its lines run, to warn the client of a line that is valid but probably not
+//! meant.
 
 use bytes::Bytes;
 use memchr::memmem::Finder;
@@ -55,6 +58,7 @@ pub(crate) fn check_scopes(line: &Line, client: &Client) -> Result<(), Problem> 
     let scope = if line.is_read() || line.is_check() { Scope::Read } else { Scope::Write };
     access::require(sender, scope, &line.bucket)?;
 
+    // The result of such a write reveals something of the stored value, as the sum of an increment does.
     if line.reads_as_it_writes() {
         access::require(sender, Scope::Read, &line.bucket)?;
     }
@@ -89,6 +93,8 @@ pub(crate) fn check(
             if expiry.has_passed(now_us) {
                 Task::ExpiredPut(put)
             } else {
+                // `asked` is the checked request. A put can name the time at which it `expires`, which then decides its
+                // TTL.
                 checked.asked.options.ttl = expiry.expiration(checked.asked.options.ttl, now_us)?;
                 Task::Write(put)
             }

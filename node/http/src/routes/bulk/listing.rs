@@ -11,6 +11,9 @@
 //! This file checks the request and chooses the form. `scope` and `search` parse the parameters, `pages` reads the
 //! pages, and `response` renders them. `watched` handles `watch=true`, and `hits` the extra steps of an index query.
 //! Bulk deletes use a [`ListingRequest`] too, to find their keys.
+//!
+//! With `watch=true`, the response also has a *watch id*, from which a watch reports the writes that the listing may
+//! have missed. An index *skips* keys that exceed its limits, and the response to a query says how many there are.
 
 mod count;
 mod hits;
@@ -76,10 +79,11 @@ const ITEM_BYTES: usize = 128;
 /// A checked listing: the options and the state that all its pages share.
 pub(crate) struct ListingRequest {
     pub(crate) bucket: String,
+    /// Which keys are listed, the position after which the listing begins, and the watch id.
     scope: ListingScope,
     /// The `limit` parameter: the maximum number of keys in the whole response.
     limit: Option<usize>,
-    /// Set if the response is a stream that includes the values.
+    /// Set if the response is a stream that includes the values. It says how the lines show them.
     values: Option<LineForm>,
     pub(crate) options: RequestOptions,
     /// The trace that every page's requests carry to the other nodes.
@@ -105,6 +109,7 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     params::refuse_metadata(&parts.headers)?;
     let headers = RondoHeaders::read(&parts.headers)?.of_listing()?;
+    // Counts the request towards the bucket's rate limits, which may refuse it.
     state.admit_to(&bucket, &client)?;
     let mut listing = ListingRequest::new(state, client, bucket, &query, &headers, timing.trace.clone())?;
 
@@ -115,6 +120,8 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     let is_watched = query.has("watch") || listing.scope.watch_id.is_some();
 
     if with_values {
+        // By default, the lines of a dump have the exact bytes of the values. `HITS` is the form for search results:
+        // readable values, with the ETag and the context that a client needs to update them.
         let form = if accepts_ndjson { LineForm::of_dump(&parts.headers) } else { LineForm::HITS };
         listing.values = Some(form);
         listing.loads_values = true;
@@ -124,13 +131,16 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     }
     let subscription = if is_watched { Some(listing.prepare_watch(state, &query, &headers).await?) } else { None };
 
-    // Reading the first page clears `preferred_r`.
+    // `preferred_r` is an R that the first page tries to reach, before it falls back to the request's own R. Reading
+    // that page clears it.
     let preferred_r = listing.options.preferred_r;
     let paging = if is_stream || is_count { Paging::AllPages } else { Paging::OnePage };
     let first = listing.first_page_once_indexed(state, paging, timing).await?;
 
+    // The quorum behind the page: how many nodes have responded, and whether one was a fallback.
     let votes = first.votes;
     if is_watched {
+        // If the page may lack an earlier write, the client gets an id from which its watch begins with a gap.
         listing.force_gap_if_incomplete(state, preferred_r, votes);
     }
     let watch_id = listing.scope.watch_id;
@@ -149,6 +159,7 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
         }
         response
     } else {
+        // A query in a linearizable bucket can lose keys that turn out not to match. Later keys take their place.
         let page = listing.refilled(state, first).await;
         listing.page_response(&page, skipped)
     };
@@ -192,6 +203,7 @@ impl ListingRequest {
         let options = headers.request_options(query, &properties, state.limits())?;
         let scope = ListingScope::read(&bucket, &properties, query, state.service().wall_us())?;
         let limit = query.get("limit").map(parse_limit).transpose()?;
+        // Refuses `reverse` while the cluster may have members that are too old to list in reverse.
         check_upgraded(&*state.view()?, query, "reverse")?;
 
         let memory = Arc::new(state.reservation(&client));

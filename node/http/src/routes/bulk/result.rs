@@ -3,6 +3,9 @@
 //! The object holds what a single request would get in its status, headers and body. It begins with `status`, `bucket`
 //! and `key`. [`succeeded`] continues it from a [`Reply`], and [`failed`] from a [`Problem`]. The JSON is appended to a
 //! buffer member by member.
+//!
+//! `push(out, name, value)` appends one member, `"name":value`. A `Problem` is an error response, and a `Reply` is what
+//! a successful request on one key has found or done.
 
 use bytes::Bytes;
 use http::header::ETAG;
@@ -163,6 +166,7 @@ pub(crate) fn failed(name: Option<&ObjectName>, problem: Problem, request_id: &s
         out.extend_from_slice(br#","final":true"#);
     }
 
+    // The result so far, followed by the tail. This reuses the tail's buffer, which may hold all siblings of a key.
     let mut out = problem.take_tail_after(&out);
     out.extend_from_slice(b",\"error\":");
     out.extend_from_slice(&problem.common_json(request_id));

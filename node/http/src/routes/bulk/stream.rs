@@ -82,7 +82,8 @@ fn lines_to_array(lines: Body) -> Body {
 
 /// Puts commas between the lines of a piece, and drops its last newline.
 fn with_commas(piece: Bytes) -> Bytes {
-    // Such a piece may hold a memory permit until it is sent, which a copy would not.
+    // A piece without a newline needs no change, and must not be copied. Its buffer may keep memory reserved until it
+    // has been sent, which a copy would not do.
     if !piece.contains(&b'\n') {
         return piece;
     }

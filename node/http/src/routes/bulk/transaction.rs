@@ -4,6 +4,10 @@
 //! reads, or writes and checks conditions. The protocol is in `coordinator/src/transaction.rs`. This file checks all
 //! lines (`line`), takes the transaction through the node's limits (`admission`), and renders one result for each line.
 //! If any line fails, the response is a single problem instead (`failure`).
+//!
+//! An increment that would remove a key's TTL by accident carries a *TTL guard*, which makes the transaction fail.
+//! Unless the bucket is set to refuse likely mistakes, the transaction then runs again without it, and the client gets
+//! a warning.
 
 mod admission;
 mod failure;
@@ -56,6 +60,7 @@ struct Transaction {
     /// There is at least one line.
     lines: Vec<CheckedLine>,
     request: TransactionRequest,
+    /// Whether the body is a JSON array or newline-delimited JSON. The response has the same form.
     framing: Framing,
     /// Counts the body among the node's uploads.
     _upload: Permit,
@@ -76,12 +81,14 @@ pub(crate) async fn answer(mut call: Call<'_>) -> HandlerResult {
 
     let results = Results::new(framing);
     let content_type = results.content_type();
+    // A replay is the result of an earlier attempt with the same `Idempotency-Key`, which has committed.
     let is_replayed = matches!(committed, TransactionAnswer::Replayed(_));
     let body = match committed {
         TransactionAnswer::Written(writes) | TransactionAnswer::Replayed(writes) => {
             render_writes(&lines, writes, results).await.into()
         }
         TransactionAnswer::Read { reads, now_us } => {
+            // Whether the result for a missing key has a special ETag, which clients of early releases would misread.
             let absent_etag = AbsentETag::of(state, &parts.headers);
             let body = render_reads(state, &lines, reads, now_us, id, absent_etag, results).await;
             budget::until_sent(memory, body)
@@ -168,11 +175,13 @@ fn protocol_request(
 
     // A retry is recognised by that header together with all keys and what is written to them. So the same header with
     // other lines is not taken for a retry.
+    // The resulting *name* consists of the transaction's id and a `fingerprint` of its content.
     let write_name = first.and_then(|first| first.idempotency_key).map(|key| {
         let content = Bytes::from_iter(lines.iter().flat_map(CheckedLine::digest));
         key.of(Some(&content), &Metadata::default()).of_kind(KIND_OF_WRITE)
     });
 
+    // `attempt` tells the replicas whether this is a retry, and when the first attempt was sent.
     let mut attempt: Attempt = first.and_then(|first| write::keyed_attempt(state, first)).unwrap_or_default();
     attempt.fingerprint = write_name.map(|name| name.fingerprint);
 
@@ -200,6 +209,7 @@ async fn carry_out(
         None
     };
 
+    // The values count towards the rate limits of the access token and of their buckets.
     for line in lines.iter() {
         line.request.note_bytes(state, || line.bytes);
     }

@@ -12,6 +12,10 @@
 //! Each event and comment carries an *id*, from which the client can resume at any node. The client's *position* is
 //! that id, plus a cursor into the change feed if the client has got further than the id can safely say. If writes may
 //! have been lost, the client gets a `gap` event, and has to list the bucket.
+//!
+//! Only a few watchers may catch up at a time, so they take *turns*. A *comment* is a message without an event, which
+//! keeps the connection alive and tells the client the latest id. With `once=true`, the response ends after the
+//! catch-up.
 
 mod catch_up;
 mod live;
@@ -50,11 +54,14 @@ const COMMENT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Sends the events of a bucket to one client.
 struct Watcher {
+    /// Reads the keys of events where necessary. It also holds the bucket, the client and the server's state.
     reader: KeyReader,
     prefix: String,
     /// The ring token of the group that contains all keys with the prefix, if there is such a group.
     group: Option<Token>,
+    /// Whether the client has asked for an event when a value expires.
     with_expiries: bool,
+    /// Takes the chunks of the response body.
     pieces: BodySender,
     /// Everything up to this position has been sent.
     position: WatchPosition,
@@ -83,6 +90,7 @@ pub(crate) async fn watch(Call { state, parts, rest, id, .. }: Call<'_>) -> Resu
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     let bucket = path::bucket(rest)?;
     let after = resume_position(&query, &parts.headers)?;
+    // Refuses `expiry` while the cluster may have members that are too old to report expiries.
     check_upgraded(&*state.view()?, &query, "expiry")?;
     state.admit_to(&bucket, &Client::of(&parts.extensions))?;
 
@@ -104,6 +112,7 @@ pub(crate) async fn watch(Call { state, parts, rest, id, .. }: Call<'_>) -> Resu
         values: if query.has("values") { Some(spelling(&parts.headers)) } else { None },
         sent_ahead: HashMap::new(),
         is_of_group: group.is_some(),
+        // A provisional subscription has to do without its bucket's change feed.
         is_provisional: subscription.is_provisional(),
     };
     let watcher = Watcher {
@@ -193,6 +202,7 @@ impl Watcher {
         // A conversion gives every key another ETag, so a client from before it gets a gap. A change feed reports that
         // gap by itself, because it begins a new period at a conversion.
         let has_change_feed = self.has_change_feed();
+        // An id is a time in microseconds, so it can be compared with the end of the conversion.
         let has_missed_conversion = self.converted_us.is_some_and(|converted_us| after.id < converted_us);
         if has_missed_conversion && !has_change_feed {
             self.position = WatchPosition::of_id(subscription.id);

@@ -42,6 +42,7 @@ where
         }
 
         drop(copies);
+        // The extra eighth lets the copies grow a little before they are read again.
         allowed_bytes = bytes + bytes / 8;
         reserve(&memory, MEMORY_FACTOR * allowed_bytes, RESERVE_TIMEOUT).await?;
     }

@@ -69,6 +69,7 @@ impl LocalCopy {
         let mut object = copy.envelope.as_ref().and_then(|envelope| Object::decode(envelope).ok());
         let mut context = None;
         if let Some(object) = &mut object {
+            // A document is stored as separate fields, from which this builds its JSON.
             object.render();
             context = service.tokens().map(|tokens| tokens.seal(key, &object.seen()));
         }

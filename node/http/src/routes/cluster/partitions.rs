@@ -3,6 +3,10 @@
 //! The console draws the ring from this table, and clients use it to send each request straight to a replica of its
 //! key. The response lists the members once, and refers to them elsewhere by their index in that list. Its fields call
 //! replicas *owners*.
+//!
+//! Each partition has one ordered list of replicas, as long as the largest N needs. A bucket with a smaller N uses the
+//! beginning of it. While partitions move, `topology.next()` is the future layout, and the `read_set` of a partition is
+//! the set of replicas, old or new, that reads ask at present.
 
 use std::collections::BTreeMap;
 
@@ -84,6 +88,7 @@ fn partition_table(view: &View, n: ReplicationFactor) -> Ring {
 /// The replicas of each partition that are in this node's region, for the largest N. Empty without regions.
 fn local_replicas(view: &View) -> Vec<Vec<usize>> {
     let topology = view.topology();
+    // `places` are the replica slots that are assigned to regions.
     if topology.places().is_empty() {
         return Vec::new();
     }

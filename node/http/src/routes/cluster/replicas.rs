@@ -39,6 +39,7 @@ struct MemberCopy {
 pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let key = path::key(rest)?;
+    // Refuses a grouped bucket while the cluster may have members that are too old to know groups.
     path::check_upgraded(state, key.bucket())?;
     let view = state.view()?;
     let service = state.service();

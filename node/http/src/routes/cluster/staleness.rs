@@ -61,6 +61,8 @@ fn describe_report(report: &Report, members: &[NodeInfo]) -> Staleness {
     }
 }
 
+/// Converts the estimate for one R and W. `p_consistent` is the probability that a read sees a write, for each age in
+/// `AGES_MS`. `t_999_ms` is the age from which 99.9 % of reads see it.
 fn describe_estimate(estimate: &Estimate) -> StalenessEstimate {
     let points = AGES_MS.into_iter().zip(estimate.p_consistent);
     StalenessEstimate {

@@ -34,6 +34,7 @@ pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
 /// Builds the response from the reports of the members that have responded.
 fn describe_transfers(topology: &Topology, is_down: &dyn Fn(NodeId) -> bool, reports: &[MemberTransfers]) -> Transfers {
     let has_reported = |id: NodeId| reports.iter().any(|report| report.node == id);
+    // A member that has been given up as lost is not expected to report.
     let silent = topology.members().iter().filter(|member| member.role != Role::Lost && !has_reported(member.id));
 
     Transfers {
@@ -86,6 +87,8 @@ fn common_fields(partition: &PartitionProgress) -> Transfer {
     }
 }
 
+/// The API's name for an obstacle. The other node does not answer, has not installed the topology that the move needs,
+/// or is being refilled itself (`Recovering`). With `Disk`, the reporting node cannot read or write its own rows.
 fn obstacle_name(obstacle: Obstacle) -> &'static str {
     match obstacle {
         Obstacle::NoAnswer => "no-answer",

@@ -10,7 +10,8 @@ use rondo_text::counted;
 use crate::request::params::RequestKind;
 
 /// Says which replicas of a key are missing, for example `n2 is down, n3 is not responding`. Returns an empty string if
-/// this node knows of no missing replica.
+/// this node knows of no missing replica. `token` is the key's hash, and `is_failing` says whether a node fails to
+/// respond to this node's requests, whatever gossip says about it.
 pub(crate) fn of_replicas(
     view: &View,
     token: Token,
@@ -18,6 +19,8 @@ pub(crate) fn of_replicas(
     kind: RequestKind,
     is_failing: impl Fn(NodeId) -> bool,
 ) -> String {
+    // `read_set` has the replicas that reads ask at present. `read_n` is how many there should be, which differs from
+    // the bucket's N while that is being changed.
     let placement = view.placement(token, n);
     let read_set = placement.read_set();
     let (read_n, _) = placement.n.in_phase(placement.phase);

@@ -7,6 +7,10 @@
 //!    during a long upload, and the timeout restarts, because the upload does not count towards it.
 //! 3. Turn an `If-Unmodified-Since` header into a condition, which takes a read of the key.
 //! 4. Build a [`Write`] from an [`Operation`], and pass it to [`write::answer`].
+//!
+//! Two kinds of POST need more. A POST to a bucket chooses a new key, and derives it from the `Idempotency-Key` if
+//! there is one, so that a retry does not create a second key. A POST to a key is an increment, whose retry can carry
+//! the parameter `repeats` so that it does not count twice.
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -56,7 +60,7 @@ const DELETE_PARAMS: SupportedParams =
 
 /// `PUT /v1/kv/{bucket}/{key...}`
 pub(crate) async fn put(call: Call<'_>) -> HandlerResult {
-    // The block keeps the query out of the future.
+    // A variable that lives across an `await` makes the handler's future larger. The block drops the query before that.
     let storing = {
         let key = path::key(call.rest)?;
         let query = Query::parse(call.parts.uri.query(), &PUT_PARAMS)?;
@@ -99,6 +103,7 @@ fn derived_key(call: &Call<'_>) -> Option<String> {
         return None;
     }
 
+    // `rare` has the request's headers, or is empty if the request has no rarely used header such as this one.
     let idempotency_key = call.rare.get_all("idempotency-key").iter().find(|value| !value.is_empty())?;
 
     // Thirty hex digits hold 120 of the hash's 128 bits.
@@ -148,11 +153,13 @@ fn store(checked: Checked, call: Call<'_>) -> Result<impl Future<Output = Handle
     let Call { state, parts, rare, incoming, timing, .. } = call;
 
     let metadata = metadata(&parts.headers, rare)?;
+    // Whether the client asks, with `Prefer`, to get the value back.
     let preferred = PreferredReturn::read(rare);
     let mut upload_permit = state.admit(Class::Upload, &asked.client)?;
 
     Ok(async move {
-        // Wait for memory before reading the body. Writes that waited with their bodies would use up the upload limit.
+        // A write stores again every sibling that it does not replace, so it needs memory if the key has large ones.
+        // Wait for that before reading the body. Writes that waited with their bodies would use up the upload limit.
         let _memory = state.reserve_rewrite(&asked).await?;
 
         let value = body::collect(incoming, body_limits(state, &asked), &mut upload_permit).await;
@@ -197,6 +204,7 @@ pub(crate) async fn patch(call: Call<'_>) -> HandlerResult {
     }
     asked.restart_timeout(state);
 
+    // However small an edit is, it rewrites the whole stored value, and needs memory for that.
     let _memory = state.reserve_edit(&asked.client, &asked.key, asked.options.timeout).await?;
     let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
 
@@ -222,6 +230,7 @@ pub(crate) async fn add(call: Call<'_>) -> HandlerResult {
     if let Some(context) = query.get("repeats") {
         // Boxed, so that the future of every other request stays small.
         let noted = Box::pin(note_retry(state, &mut asked, context, timing)).await;
+        // If the check has failed for lack of a majority, the error says that `repeats` is what needs one.
         noted.map_err(|problem| Need::Retry.explain(state, &asked, problem))?;
     }
 

@@ -6,6 +6,8 @@
 //! A document's context token also records the *seen fields*, which tell a later write which fields its client has
 //! seen. All this takes time in proportion to the JSON, so `aside` moves the work to another thread if the value is
 //! large.
+//!
+//! An increment of a field that has failed because the field is inside an array also gets its explanation here.
 
 use bytes::Bytes;
 use http::header::HeaderName;
@@ -32,6 +34,7 @@ pub(crate) async fn narrow(
 ) -> Result<(), Problem> {
     let DocumentOptions { field, wants_conflicts, .. } = &asked.document;
     let dot = version.dot;
+    // A version's name is the dot by which clients know it, and from which its ETag is made.
     let version_name = version.name();
     let value = version.value.unwrap_or_default();
 

@@ -9,6 +9,10 @@
 //! With `If-Match` in a linearizable bucket, step 3 cannot happen, because a replaced ETag never returns. If the retry
 //! has an `Idempotency-Age`, no earlier attempt was applied in the past either, or the response would have been a
 //! replay or `outcome-forgotten`. Such a rejection is *final*, and gets the header `Idempotency-Final`.
+//!
+//! `Idempotency-Age` is the time since the first attempt, and marks a request as a retry. With it, a key either
+//! recognises an earlier attempt and *replays* its result, or reports with `outcome-forgotten` that it can no longer
+//! tell.
 
 use http::HeaderValue;
 use rondo_coordinator::Failure;
@@ -59,6 +63,7 @@ impl ExpectedETags {
 
 /// Marks a rejection as final.
 pub(super) fn mark(problem: Problem) -> Problem {
+    // Tells the simulator that a run has exercised this case.
     reached("final rejections");
     problem.header(IDEMPOTENCY_FINAL, HeaderValue::from_static("true"))
 }

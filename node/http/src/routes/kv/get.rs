@@ -6,6 +6,11 @@
 //! A key's siblings together can be many times as large as one value, so a read must reserve memory for them first.
 //! This node remembers the keys on which it has met large siblings. Any other key is read without a reservation. If
 //! that read finds large siblings, it fails with [`NotRead::NeedsMemory`], and is repeated once the memory is reserved.
+//!
+//! Throughout, `asked` is the checked request: the key, its bucket, the options and the client. Three kinds of read
+//! take a further step. A read in a retried batch is refused if it would see the batch's own later writes. A read of a
+//! field, or of a document's conflicts, gets only that JSON. An operator who is restoring a backup also gets the time
+//! of the last write.
 
 mod versions;
 
@@ -44,7 +49,7 @@ const PARAMS: SupportedParams =
 
 /// `GET | HEAD /v1/kv/{bucket}/{key...}`
 pub(crate) async fn get(call: Call<'_>) -> HandlerResult {
-    // The block keeps the query out of the future.
+    // The block drops the query before the first `await`, so that it does not make the handler's future larger.
     let (Checked { asked, read_conditions, .. }, format) = {
         let key = path::key(call.rest)?;
         let query = Query::parse(call.parts.uri.query(), &PARAMS)?;
@@ -63,6 +68,7 @@ pub(crate) async fn get(call: Call<'_>) -> HandlerResult {
     };
 
     // Only a GET can ask for a byte range.
+    // `rare` is the map in which to look up rarely used headers, such as `Range`.
     if parts.method == Method::GET { range::part(response, rare) } else { Ok(response) }
 }
 
@@ -188,6 +194,7 @@ async fn reply(
     check_batch_order(asked, &read).map_err(|failure| failed(state, failure, asked, RequestKind::Read))?;
 
     // A replica that was not read may have renewed an expired value, and the client's next write must not replace that.
+    // So unless a majority was read, expired versions are left out of the context that the client gets.
     let now_us = state.service().wall_us();
     read.withhold_expired(now_us, asked.context.as_ref());
 
@@ -244,6 +251,7 @@ pub(crate) async fn of_line(
     mut read: ReadAnswer,
     now_us: u64,
 ) -> Result<Reply, Problem> {
+    // The client's context names only the register's current version. The value counts towards the rate limits.
     registers::narrow_context(&mut read.object, now_us);
     asked.note_bytes(state, || live_bytes(&read, now_us));
     read.withhold_expired(now_us, None);
@@ -262,6 +270,8 @@ pub(crate) async fn of_line(
 /// 2. The client retries the batch, and the read now finds the key deleted.
 /// 3. The client would conclude that the key had no value.
 fn check_batch_order(asked: &ObjectRequest, read: &ReadAnswer) -> Result<(), Failure> {
+    // Only a line of a batch has a position. The key's receipts show which lines of that batch have written to it:
+    // none, only earlier ones, a later one, or those of a different batch with the same `Idempotency-Key`.
     let Some(position) = asked.idempotency_key.and_then(IdempotencyKey::place) else { return Ok(()) };
 
     match read.object.receipts().batch_progress(position) {
@@ -335,6 +345,8 @@ fn fetch_eventual(
     })
 }
 
+/// The coordinator's request. It carries the N with which the bucket began, which the topology maps to the N in force.
+/// `level` adapts a numeric R while the bucket's N is changing.
 fn read_request(state: &HttpState, asked: &ObjectRequest) -> ReadRequest {
     ReadRequest {
         key: asked.key.clone(),

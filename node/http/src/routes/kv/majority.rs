@@ -174,6 +174,8 @@ impl Situation {
             ConsistencyLevel::EachQuorum | ConsistencyLevel::All => return false,
         };
 
+        // Fallbacks count towards a sloppy W, but not towards the majority. For example, with N=3, W=2 and one
+        // fallback, a plain write needs only one real replica, whereas a condition needs two.
         let can_meet_w = needed <= reachable;
         let needs_less_than_majority = needed < self.replicas.majority() + self.fallbacks;
         can_meet_w && needs_less_than_majority

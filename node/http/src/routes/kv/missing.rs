@@ -25,6 +25,7 @@ pub(crate) enum AbsentETag {
 
 impl AbsentETag {
     pub(crate) fn of(state: &HttpState, headers: &HeaderMap) -> Self {
+        // A cluster can be set to give the API results of release 0.4.0, in which a missing key has no ETag.
         let is_current = state.service().compatibility() == Some(Compatibility::Current);
         if is_current && !is_earlier_library(headers) { Self::Sent } else { Self::Omitted }
     }

@@ -2,6 +2,9 @@
 //!
 //! The central type is [`ObjectRequest`], which the handlers pass around under the name `asked`. The submodule
 //! [`failures`] turns the coordinator's failures into error responses.
+//!
+//! A request on many keys, such as a dump, creates an `ObjectRequest` for each of them. Every request counts towards
+//! two *rate limits*, if they are set: that of the client's access token, and that of the bucket.
 
 mod failures;
 
@@ -112,6 +115,8 @@ impl ObjectRequest {
         key: Key,
         options: RequestOptions,
     ) -> Result<Self, Problem> {
+        // A linearizable bucket that has lost most replicas of some keys refuses everything but a restore from a
+        // backup.
         restoring::check(state, key.bucket(), client)?;
 
         let service = state.service();

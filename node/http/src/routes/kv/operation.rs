@@ -6,6 +6,10 @@
 //!
 //! A write either stores its value as it is, or carries an [`Edit`]: an instruction that the replica applies to the
 //! stored JSON. Patches are edits, and so is every write in a bucket of documents.
+//!
+//! A write with an `Idempotency-Key` also has a *name*, by which replicas recognise its retries. A put can carry
+//! further versions *beside* its own, with which a batch line stores all siblings of a key at once. `asked` is the
+//! checked request, and `asked.document` has its options for JSON values, such as the field and `keep_ttl`.
 
 use bytes::Bytes;
 use rondo_coordinator::Outcome;
@@ -139,6 +143,8 @@ impl<'a> Write<'a> {
         let Effect { kind, content, edit } = effect_of(state, asked, operation, action)?;
 
         let edit = edit.map(|edit| {
+            // The replica that applies the edit needs the limit on the result's size, and the record from the client's
+            // context of the fields that it has seen.
             let bytes_max = u32::try_from(asked.value_bytes_max(state)).unwrap_or(u32::MAX);
             Box::new(Edit { bytes_max, seen_fields: asked.document.seen_fields.clone(), ..edit })
         });
@@ -276,6 +282,7 @@ fn json_patch(state: &HttpState, asked: &ObjectRequest, patch: Bytes, action: Pa
         return Err(Problem::new(Kind::MediaType, "a JSON Patch works once the upgrade of the cluster is finished"));
     }
 
+    // The extensions are Rondo's own operations `rondo-add` and `rondo-max`, which compute numbers.
     let has_extensions = matches!(&action, Ok(Action::JsonPatch(steps)) if steps.has_extensions());
     if has_extensions && state.view()?.cluster_version() < ClusterVersion::RICH_UPDATES {
         let detail = "rondo-add and rondo-max work once the upgrade of the cluster is finished";

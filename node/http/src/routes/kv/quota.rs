@@ -38,6 +38,7 @@ pub(crate) fn check(state: &HttpState, write: &Write<'_>) -> Result<(), Problem>
     }
 
     let content_bytes = change.value_bytes() + metadata_bytes(&change.metadata);
+    // The footprint adds the overhead that each key counts towards the quota.
     let bytes = asked.bucket.footprint().bytes(&asked.key, content_bytes);
     let Err(used) = state.service().usage().quotas().admit(bucket, quota, bytes) else { return Ok(()) };
 
@@ -97,6 +98,7 @@ pub(super) async fn read_absence(
 ) -> Option<ReadAnswer> {
     // The read must reach all the versions that the delete would replace.
     let mut asked = asked.clone();
+    // So its R is the delete's W, raised to a majority if that is less.
     asked.options.r = asked.options.w.at_least_quorum(asked.bucket.n, asked.options.w);
 
     // The read gets half of the remaining time. If it fails, the delete is written, and needs the other half.
@@ -104,6 +106,7 @@ pub(super) async fn read_absence(
     asked.deadline = now + asked.deadline.saturating_sub(now) / 2;
 
     let read = get::fetch(state, &asked, timing).await.ok()?;
+    // An unwritten register has a row, but only refused or undecided requests have touched it.
     let is_absent = read.object.siblings.is_empty() || read.object.is_unwritten_register();
     is_absent.then_some(read)
 }

@@ -42,8 +42,9 @@ pub(crate) fn narrow_context(register: &mut Object, now_us: u64) {
         return;
     };
 
-    // The lower counters are left out, because other versions may get them after a restore. The version's name, by
-    // which clients know it, differs from its dot if a later leader has had to write it again.
+    // An ordinary context also covers all lower counters. Here they are left out, because other versions may get them
+    // after a restore. The version's name, by which clients know it, differs from its dot if a later leader has had to
+    // write it again.
     let dots = [version.name(), version.dot];
     let no_value = if version.is_live(now_us) { None } else { Some(NO_VALUE) };
     register.context = dots.into_iter().chain(no_value).collect();
@@ -117,6 +118,7 @@ async fn carry_out(
         operation,
         reached,
         was_attempted: asked.document.repeats.is_some(),
+        // With a lease, the leader can answer reads by itself.
         is_leased: asked.bucket.lease_reads,
         deadline: asked.deadline,
         origin: Origin::Client { write_id: state.ids().write_id() },

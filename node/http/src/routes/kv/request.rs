@@ -4,6 +4,9 @@
 //! in JSON. Both are first collected into a [`KeyRequest`], so that the same [check](KeyRequest::check) applies to
 //! them. The check fills in the bucket's defaults, and its result is a [`Checked`] request, which the handlers carry
 //! out.
+//!
+//! The check also looks for a likely *mistake*: a write that names a condition but leaves it empty. A bucket with the
+//! property `strict` refuses it, and any other adds a warning to the response.
 
 use std::sync::Arc;
 
@@ -136,6 +139,8 @@ impl<'a, 'q> KeyRequest<'a, 'q> {
     /// Collects the options of a single HTTP request.
     fn of_call(call: &'a Call<'_>, verb: Verb, key: Key, query: &'a Query<'q>) -> Result<Self, Problem> {
         if verb != Verb::Put {
+            // `rare` has the request's headers, or is empty if the request has no rarely used header, which saves
+            // lookups.
             refuse_metadata(call.rare)?;
         }
 
@@ -237,6 +242,7 @@ impl<'a, 'q> KeyRequest<'a, 'q> {
             document,
             warning,
         });
+        // Stores the conditions on fields in `asked`, or refuses them, for example in an eventual bucket.
         field_conditions::set(node, &mut asked, self.names.if_fields, &self.if_fields)?;
 
         Ok(Checked { asked, condition, read_conditions })

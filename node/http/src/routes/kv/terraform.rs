@@ -281,7 +281,7 @@ impl<'a> StateRequest<'a> {
     }
 }
 
-/// The error for a request whose every attempt was overtaken by another request, until its deadline.
+/// The error for a request that has found the object changed by another request at every attempt, until its deadline.
 fn kept_changing() -> Problem {
     let detail = "the state or its lock kept changing until the request timed out; nothing was written";
     Problem::new(Kind::TimedOut, detail).outcome(Outcome::NotApplied)

@@ -9,6 +9,18 @@
 //! A context token holds more than a causal context. For a document, it records the *seen fields*: the fields that the
 //! client has seen. For any other value, the same bytes hold *citations*: the receipts of recent writes. A write with
 //! that token stores those receipts, so that the key still recognises a retry of a write that it has replaced (V14).
+//!
+//! Some writes take a further step:
+//!
+//! - A *restore* is a write with which an operator brings a key back from a backup. If it is conditional, it must not
+//!   replace a concurrent write of an application.
+//! - The rejection of a retry is marked as *final* if no other attempt of the write can take effect either.
+//! - An increment of a register carries a *TTL guard* if it might remove the key's TTL by accident. That leads to a
+//!   refusal or a warning.
+//! - A batch line in the *spare room* is one that its batch runs beyond its usual concurrency. It counts towards a pool
+//!   of its own instead of the *backlog*, the writes that wait for the coordinator.
+//!
+//! `asked` is the checked request: the key, its bucket, the options and the client.
 
 mod renewal;
 
@@ -108,6 +120,7 @@ pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut Req
         Some(fields) => written.seen_fields(state, fields).await,
         None => Vec::new(),
     };
+    // For a document with counters, which are fields that increments add to, the seen fields get a note on them.
     if written.answer.has_counters {
         document::note_counters(&mut seen_fields);
     }
@@ -132,6 +145,7 @@ fn request_citations(state: &HttpState, asked: &ObjectRequest) -> Bytes {
         return Bytes::new();
     }
 
+    // `EXACT_WRITES` is the cluster version from which keys have receipts.
     let has_receipts = cluster_supports(state, ClusterVersion::EXACT_WRITES);
     if has_receipts { cited.clone() } else { Bytes::new() }
 }
@@ -168,6 +182,7 @@ pub(crate) async fn carry_out(
         }
     }
 
+    // These are the ETags in a retry's `If-Match`. If they have been replaced, no attempt can succeed any more.
     let expected_etags = ExpectedETags::of(state, &write);
     let failure = match send(state, write, timing).await? {
         Ok(written) => return Ok(written),
@@ -180,6 +195,7 @@ pub(crate) async fn carry_out(
         return Err(final_rejection::mark(problem));
     }
     if is_conditional {
+        // A condition needs a majority whatever W is. If that is why the write has failed, the message says so.
         return Err(Need::Condition.explain(state, asked, problem));
     }
     Err(problem)
@@ -192,6 +208,7 @@ async fn send(
     write: Write<'_>,
     timing: &mut RequestTiming,
 ) -> Result<Result<Written, Failure>, Problem> {
+    // With an `Idempotency-Key`, the name has the id that all attempts share, and a fingerprint of the content.
     let name = write.name();
     let Write { asked, kind, mut change, preferred } = write;
 
@@ -247,6 +264,7 @@ async fn send(
 #[inline]
 fn describe_attempt(state: &HttpState, asked: &ObjectRequest, name: Option<WriteName>, attempt: &mut Attempt) {
     if let Some(keyed) = keyed_attempt(state, asked) {
+        // The fingerprint is a hash of the content, and `position` is that of a line in its batch.
         let has_fingerprints = cluster_supports(state, ClusterVersion::LONG_HASHES);
         let fingerprint = if has_fingerprints { name.map(|name| name.fingerprint) } else { None };
         let position = asked.idempotency_key.and_then(IdempotencyKey::place);
@@ -281,6 +299,8 @@ pub(crate) fn keyed_attempt(state: &HttpState, asked: &ObjectRequest) -> Option<
     Some(state.service().attempt(age, idempotency_key.series()))
 }
 
+/// The coordinator's request. It carries the N with which the bucket began, which the topology maps to the N in force.
+/// `level` adapts a numeric W while the bucket's N is changing.
 fn write_request(state: &HttpState, asked: &ObjectRequest, change: Change, write_id: NonZeroU64) -> WriteRequest {
     tracing::trace!(target: "rondo::step", "write {:?}", asked.key);
     WriteRequest {

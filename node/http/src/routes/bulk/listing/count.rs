@@ -1,6 +1,6 @@
 //! A listing or an index query with `count=true`, which returns the number of keys instead of the keys.
 //!
-//! The node reads the same pages as for a stream, and adds up their lengths.
+//! The coordinator delivers the keys a *page* at a time. The node reads all pages, and adds up their lengths.
 
 use rondo_api::listing::Count;
 use rondo_coordinator::ListAnswer;
@@ -43,11 +43,14 @@ impl ListingRequest {
                 Some(after) if !is_limit_reached => after,
                 rest_after => {
                     // If the limit has ended the count, the client gets a cursor for the remaining keys.
+                    // The response's `exact` is false if a key that has moved within the index may be missing or
+                    // counted twice.
                     let next = rest_after.map(|key| self.cursor(&key));
                     return Ok(Count { count: count as u64, items: [], next, skipped, exact: self.exact() });
                 }
             };
 
+            // An index query remembers the keys so far, so that one which moves within the index counts only once.
             self.note_progress(state, &page);
             let limit = self.page_limit(Paging::AllPages, count);
             page = retried(|| self.later_page(state, &after, limit)).await?;

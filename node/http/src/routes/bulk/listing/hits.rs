@@ -5,6 +5,9 @@
 //! - A key moves within the index when its value changes, so a response of several pages could show it twice or miss
 //!   it. The query therefore remembers its *progress*, and passes it to the coordinator with each later page.
 //! - An index *skips* keys that exceed its limits. The query counts them, so that the client knows.
+//!
+//! The coordinator delivers hits a *page* at a time, ordered by their *position* in the index. `page.next` is the
+//! position after which the next page begins, and `scope.selection.search` is the query, or `None` in a plain listing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,6 +93,8 @@ impl ListingRequest {
             let register = dump::read(state, &self.client, &key, self.options, None, self.trace.clone()).await?;
 
             let search = search.clone();
+            // `reduce` gives the register the form in which replicas report a row to a query: with its position in
+            // place of its value. `aside` does that on another thread if the value is large.
             let row = aside(register.values_bytes(), move || search.reduce(register, order)).await;
 
             // This request is never sent. It only evaluates the row, so its limit and deadline do not matter.

@@ -30,7 +30,7 @@ const ENTRY_BYTES: usize = 256;
 /// The estimate for pages that carry whole values: a full page from each of two replicas.
 const FULL_PAGES_BYTES: usize = 1 << 20;
 
-/// The memory needed to read or delete a listed key.
+/// The memory needed to read or delete a listed key. A key with large siblings has an estimate of its own.
 pub(crate) fn value_memory(item: &ListItem) -> usize {
     let bytes = item.bytes as usize;
     match ExpectedSiblings::of_versions(item.siblings, bytes) {
@@ -51,6 +51,7 @@ impl ListingRequest {
         wait_max: Duration,
     ) -> Result<(), Problem> {
         let began = Instant::now();
+        // `progress` is what an index query remembers of its earlier pages, so that it returns each key once.
         let progress_bytes = request.progress.as_ref().map_or(0, |progress| progress.bytes());
         let mut page_bytes = ROW_BYTES * request.limit;
 
@@ -98,6 +99,8 @@ impl ListingRequest {
 
 /// The memory that a merged page takes, in bytes.
 fn page_memory(page: &ListAnswer) -> usize {
+    // `waiting` has the keys that a query has found already, but that belong to later pages. A folder stands for all
+    // keys that share a prefix up to the delimiter. `envelopes` has the values that came with the page of a group.
     let items = page.items.iter().chain(&page.waiting);
     let item_bytes: usize = items.map(|item| ENTRY_BYTES + item.key.len() + item.position.len()).sum();
     let folder_bytes: usize = page.folders.iter().map(|folder| ENTRY_BYTES + folder.len()).sum();

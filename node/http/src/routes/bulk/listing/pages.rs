@@ -3,6 +3,12 @@
 //! Each page takes the same steps: reserve memory by an estimate, wait for a turn, list, and correct the reservation to
 //! the page's real size. The first page is read before the response begins, and is refused if the node is overloaded.
 //! Later pages are not, and wait longer for memory, because a response that has begun should not fail.
+//!
+//! A *page* is a run of consecutive keys. In a query of a linearizable bucket, each page is finally `confirmed`: a key
+//! on which the replicas differ is read, and stays in the page only if it still matches.
+//!
+//! A request may have a *preferred R*, which it tries first, before it falls back to its own R. The first page settles
+//! which of the two the later pages use.
 
 use std::time::Duration;
 
@@ -56,6 +62,8 @@ impl ListingRequest {
         self.began = began;
 
         let work = Work { bytes: ITEM_BYTES * limit, now: began, deadline };
+        // `turn` is this page's place among the node's admitted listings. `wait_for_page` then waits until the node has
+        // the capacity to read another page.
         let turn = state.admit(Class::Page(work), &self.client)?;
         let mut request = self.list_request(state, self.scope.after.clone(), limit, deadline);
         self.reserve_page(state, &mut request, self.options.timeout / 2).await?;
@@ -90,6 +98,7 @@ impl ListingRequest {
 
         let page = service.list(request, self.trace.clone()).await?;
         self.options.preferred_r = None;
+        // Only the listing of a group has `votes`. If it has needed no fallback, later pages may not use one either.
         if page.votes.is_some_and(|votes| !votes.sloppy) {
             self.options.quorum = QuorumKind::Strict;
         }
@@ -104,6 +113,7 @@ impl ListingRequest {
     /// Reads any page but the first. For an index query, the caller must first pass the previous page to
     /// [`Self::note_progress`].
     pub(super) async fn later_page(&self, state: &HttpState, after: &str, limit: usize) -> Result<ListAnswer, Problem> {
+        // `Now::ZERO` is a placeholder for the deadline, which is set below.
         let mut request = self.list_request(state, Some(after.to_owned()), limit, Now::ZERO);
         request.progress = self.progress.lock().clone();
         self.reserve_page(state, &mut request, LATER_PAGE_WAIT).await?;
@@ -119,6 +129,8 @@ impl ListingRequest {
         request.now_us = state.service().wall_us();
         let listed = state.service().list(request, self.trace.clone()).await;
         if matches!(listed, Err(Failure::QueryTooOld)) {
+            // The replicas have forgotten which keys have moved within the index since the query began. The caller's
+            // next attempt does without that knowledge.
             self.start_over(state);
         }
 
@@ -145,6 +157,7 @@ impl ListingRequest {
             after,
             progress: None,
             limit,
+            // Requests carry the N with which the bucket began. The topology maps it to the N in force.
             n: bucket.first_n(),
             r: service.level(&self.bucket, &bucket, self.options.r),
             quorum: if bucket.is_linearizable() { QuorumKind::Strict } else { self.options.quorum },

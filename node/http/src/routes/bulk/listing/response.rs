@@ -3,6 +3,9 @@
 //!
 //! A stream has a line for each key and each *folder*, which stands for all keys that share a prefix up to the
 //! `delimiter`. It ends with an `end` line or an error, so a client can tell whether it is complete.
+//!
+//! With `values=true`, the lines have the values too. Such a stream of a plain listing is a *dump*. A key that an index
+//! query finds is a *hit*. A stream is sent in chunks, called *pieces*.
 
 use std::sync::Arc;
 
@@ -47,7 +50,7 @@ struct StreamEnd {
     /// The id from which a watch continues. A dump omits it, because its lines must be valid in a batch.
     #[serde(skip_serializing_if = "Option::is_none")]
     watch_id: Option<String>,
-    /// See [`Count::exact`](rondo_api::listing::Count::exact).
+    /// Present only if it is false: a key that has moved within the index during the query may be missing or repeated.
     #[serde(skip_serializing_if = "Option::is_none")]
     exact: Option<bool>,
 }
@@ -101,6 +104,8 @@ impl ListingRequest {
 
         loop {
             let (page_line_count, mut lines) = match self.values {
+                // Reads the values and sends most of their lines itself. Returns the number of lines, and the unsent
+                // rest.
                 Some(form) => dump::send(state, self, &page, form, pieces).await?,
                 None => (page.entries(), self.lines_of(&page)),
             };
@@ -120,7 +125,8 @@ impl ListingRequest {
                 }
             };
 
-            // The page must not outlast its reservation, which the next page takes over.
+            // An index query remembers the page's keys, so that none appears twice. Then the page is dropped, because
+            // the next page takes over its memory reservation.
             self.note_progress(state, &page);
             drop(page);
             pieces.send(lines.into()).await.map_err(|_| Stopped::Gone)?;

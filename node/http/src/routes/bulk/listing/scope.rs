@@ -2,6 +2,9 @@
 //!
 //! A listing begins at its first key, after the key in `after`, or at a `cursor` from an earlier response. A cursor is
 //! sealed together with the selection of keys, so it is refused if the client changes that selection.
+//!
+//! A listing with `watch=true` also has a *watch id*, from which a watch reports the writes that the listing may have
+//! missed.
 
 use rondo_coordinator::Bucket;
 use rondo_ring::{ClusterVersion, KeyGroup, View};
@@ -18,6 +21,7 @@ use crate::request::query::Query;
 
 /// The keys of a listing, and where it begins.
 pub(super) struct ListingScope {
+    /// The prefix, the end, the delimiter and the order, and for an index query also the `search`.
     pub(super) selection: Selection,
     /// Whether to list only keys that have siblings.
     pub(super) only_siblings: bool,
@@ -68,7 +72,8 @@ impl ListingScope {
     }
 }
 
-/// Refuses `flag` while the cluster may have members of an older release, which cannot serve it.
+/// Refuses `flag` while the cluster may have members of an older release, which cannot serve it. From the cluster
+/// version `SELECTIONS` on, replicas can list in reverse and report values that expire.
 pub(crate) fn check_upgraded(view: &View, query: &Query<'_>, flag: &str) -> Result<(), Problem> {
     if query.has(flag) && view.cluster_version() < ClusterVersion::SELECTIONS {
         let detail = format!("{flag} needs cluster version {}; finish the upgrade first", ClusterVersion::SELECTIONS);
@@ -77,7 +82,8 @@ pub(crate) fn check_upgraded(view: &View, query: &Query<'_>, flag: &str) -> Resu
     Ok(())
 }
 
-/// Reads the `group` parameter. It is required for an index whose fields begin with the group, and refused otherwise.
+/// Reads the `group` parameter, which limits an index query to the keys with one partition key. It is required for a
+/// *grouped* index, whose list of fields begins with `group`, and refused otherwise.
 fn group(search: Option<&Search>, query: &Query<'_>) -> Result<Option<String>, Problem> {
     let name = key_parameter(query, "group")?;
     let is_index_grouped = search.is_some_and(|search| search.fields.is_grouped());
@@ -150,6 +156,7 @@ fn position_after(bucket: &str, selection: &Selection, key: &str) -> Result<Stri
 
     // With a delimiter, keys are rolled up into folders. As in S3, a folder is shown only if its name comes after the
     // key. In ascending order, the name of the key's own folder comes before the key, so that whole folder is skipped.
+    // For example, with the delimiter `/` and `after=a/b`, the listing begins after the last possible key in `a/`.
     match selection.folder_of(key) {
         Some(folder) if selection.order == Order::Ascending => Ok(selection.last_in(folder)),
         _ => Ok(key.to_owned()),

@@ -3,6 +3,8 @@
 //! An index covers a list of JSON fields. A query fixes the leading fields with one `eq` each, and may limit the next
 //! field with a range or a prefix. On an index of `/city` and `/age`, `eq=Oslo&gte=18` finds the adults in Oslo.
 //! Instead, `skipped=true` finds the keys that the index leaves out because they exceed its limits.
+//!
+//! A value in a URL has no type, so it can have several *meanings*: `eq=42` matches both the number and the string.
 
 use rondo_coordinator::Bucket;
 use rondo_storage::index::{Bound, IndexFields, Literal, Range, Search, TERM_BYTES_MAX};

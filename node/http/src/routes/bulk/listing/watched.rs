@@ -31,10 +31,12 @@ impl ListingRequest {
         query: &Query<'_>,
         headers: &RondoHeaders<'_>,
     ) -> Result<Subscription, Problem> {
+        // If all listed keys are in one group, this is its token on the ring, and the subscription need only cover it.
         let group = self.scope.selection.group(&self.bucket).map(KeyGroup::token);
         let subscription = watch::subscribe(state, &self.bucket, group).await?;
 
         if self.needs_follower_quorum(&subscription, query, headers) {
+            // If the bucket has a change feed, this asks for a strict majority, and makes reads wait for their repairs.
             self.options = self.options.for_follower(&state.service().bucket(&self.bucket));
         }
 
@@ -88,6 +90,9 @@ impl ListingRequest {
             return;
         }
 
+        // The first page has left the R that it used in `options`. If that is not the preferred majority, the page is
+        // still complete if its replicas and those of any write add up to more than N, because the two sets then
+        // overlap.
         let lacks_majority = preferred_r.is_some_and(|r| r != self.options.r);
         let overlaps_every_write = bucket.w.count(bucket.n).is_some_and(|w| votes.acks + w > votes.n);
         if votes.sloppy || (lacks_majority && !overlaps_every_write) {

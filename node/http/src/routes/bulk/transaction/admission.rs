@@ -57,6 +57,7 @@ pub(super) async fn run(
         state.service().backups().wait_for_snapshot(deadline).await;
     }
 
+    // The transaction now takes a place in the backlog, its `turn`. The memory is reserved while it runs.
     let work = Work { bytes, now: state.service().now(), deadline };
     let turn = admit(Class::Transaction(work))?;
     let result = state.service().transaction(ready, memory).await;

@@ -1,8 +1,9 @@
 //! The [TTL guards](crate::routes::kv::ttl_guard) of a transaction's increments.
 //!
 //! An increment that says nothing about the TTL removes its key's TTL, which is probably a mistake. Such a line is sent
-//! with a *guard*, which makes the transaction fail if the key has a TTL. In a *strict* bucket, the client gets that
-//! failure. In any other bucket, the transaction runs again without guards, and the client gets a warning.
+//! with a *guard*, which makes the transaction fail if the key has a TTL. If the bucket has the property `strict`, the
+//! client gets that failure. In any other bucket, the transaction runs again without guards, and the client gets a
+//! warning.
 
 use rondo_coordinator::Outcome;
 use rondo_coordinator::transaction::{Cause, TransactionFailure, TransactionRequest};
@@ -38,6 +39,7 @@ pub(super) fn downgrade_to_warning(lines: &mut [CheckedLine], failed: &Transacti
     };
 
     let request = &mut lines[*index].request;
+    // `None` if the failure has another cause than a guard, or the bucket is strict.
     let Some(warning) = ttl_guard::excuse(failure, &request.bucket) else { return false };
 
     request.warning = Some(warning);

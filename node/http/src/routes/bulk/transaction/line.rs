@@ -3,6 +3,8 @@
 //! The line is checked like a line of a batch, and becomes the same operation on the key's register as a single request
 //! would. Besides reads and writes, a transaction can have `check` lines, which only require a condition to hold.
 //! All lines are checked before any of them runs.
+//!
+//! Once all lines are valid, `count_towards_limits` applies the rate limits to them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -125,6 +127,7 @@ impl CheckedLine {
             Task::ExpiredPut(put) => {
                 // The line's own conditions give way to one that never holds. So the put is never stored, but a retry
                 // of a transaction that has committed is still recognised.
+                // `AnyOf` requires one of the listed ETags, and this list is empty.
                 let never = Condition::AnyOf([].into());
                 request.document.if_fields = Box::default();
 
@@ -158,6 +161,7 @@ impl CheckedLine {
         quota::check(state, &write)?;
 
         let fingerprint = write.name().map_or(0, |name| name.fingerprint.get());
+        // An increment that says nothing about the TTL gets a guard, which makes it fail if it would remove one.
         let Write { kind, mut change, .. } = write;
         change.attempt.guards_ttl = ttl_guard::is_needed(state, &request, kind, &change);
 

@@ -6,6 +6,9 @@
 //!
 //! Meanwhile the live subscription collects events too, some of which the catch-up also finds. The watcher therefore
 //! remembers for a while [what it has sent](RecentlySent).
+//!
+//! A position includes the *id* that every event carries, from which the client can resume. A *comment* is a message
+//! that has the current id but no event. `pieces` is the channel to the client, and holds one chunk of the response.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -51,7 +54,7 @@ impl RecentlySent {
 impl Watcher {
     /// Sends everything between the client's position and the live subscription, in as many turns as that takes.
     pub(super) async fn send_missed(&mut self, live: &Subscription) -> Result<(), Stopped> {
-        // Only a subscription that follows the change feed has this id.
+        // The id of the next live event. It is `None` unless the subscription follows the change feed.
         let feed_id = live.feed_id();
         self.recently_sent = None;
 
@@ -113,7 +116,8 @@ impl Watcher {
                 Missed::Gap(oldest) => {
                     self.position = WatchPosition::of_id(oldest);
 
-                    // Writes may be lost, so a key can return to a state that the client has got before.
+                    // Writes may be lost, so a key can return to a state that the client has got before. `sent_ahead`
+                    // would suppress that event: it has the keys whose state was sent before their events.
                     self.reader.sent_ahead.clear();
                     self.send(text::gap(oldest)).await?;
                 }
@@ -124,6 +128,7 @@ impl Watcher {
                     self.send_comment("").await?;
                 }
                 Missed::End(position, mut sent) => {
+                    // This may forget a part of `sent` to fit the limit. The client can then get those events twice.
                     let room = state.shared.catch_ups.make_room(&mut sent);
                     self.position = position;
                     self.recently_sent = Some(RecentlySent { sent, at: Instant::now(), _room: room });

@@ -6,6 +6,10 @@
 //! In a bucket with a change feed, the client's id can be *held*. If a replica was down while the client caught up, the
 //! client may lack changes that only this replica has. Live events are then still sent, but with the old id. Once the
 //! replica is back, the watcher catches up again from that id.
+//!
+//! The *subscription* receives the writes that the members report to this node. Each event has an *id*, from which a
+//! client can resume, and the client's *position* says how far it has got. To *catch up* (`send_missed`) is to send
+//! everything between that position and the subscription, from the members' logs or from the change feed.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -64,6 +68,7 @@ impl Watcher {
         let Some(better) = state.service().watches().better_for_group(subscription, group).await else { return Ok(()) };
 
         self.advance_id(subscription.received_upto());
+        // A provisional subscription has to do without its bucket's change feed.
         self.reader.is_provisional = better.is_provisional();
         *subscription = better;
 
@@ -71,7 +76,8 @@ impl Watcher {
         self.send_missed(subscription).await
     }
 
-    /// Moves the client's position to this id, unless its id is held.
+    /// Moves the client's position to this id, unless its id is held. `None` changes nothing: a subscription's
+    /// `received_upto` returns that while events are still queued for the client.
     fn advance_id(&mut self, id: Option<u64>) {
         if let Some(id) = id
             && self.id_held_until.is_none()
@@ -84,6 +90,7 @@ impl Watcher {
     async fn release_held_id(&mut self, subscription: &Subscription) -> Result<(), Stopped> {
         let Some(held_until) = self.id_held_until else { return Ok(()) };
 
+        // `held_until` is what `feed_id` was at the last catch-up. The hold lasts until that id has advanced.
         let is_still_held = subscription.feed_id().is_some_and(|id| id <= held_until);
         if is_still_held {
             return Ok(());

@@ -42,6 +42,7 @@ pub(super) type ReadResults = BTreeMap<String, Result<(Object, Permit), Problem>
 #[derive(Clone, Copy)]
 enum ReadSize {
     Bytes(usize),
+    /// Siblings that are so large together that their read must reserve memory in the node's budget first.
     LargeSiblings(ExpectedSiblings),
 }
 
@@ -84,14 +85,14 @@ pub(super) struct KeyReader {
     pub(super) bucket: String,
     pub(super) options: RequestOptions,
     pub(super) request_id: String,
-    /// Set if the events have values.
+    /// Set if the events have values. It says whether they are written byte for byte, for easy reading, or both.
     pub(super) values: Option<Spelling>,
     /// For each key whose state the client has got ahead of its events, the writes that this state includes.
     pub(super) sent_ahead: HashMap<String, CausalContext>,
     /// Whether the watch is limited to one group.
     pub(super) is_of_group: bool,
-    /// Whether the watch has to do without the bucket's change feed for now. See
-    /// [`Subscription::is_provisional`](rondo_server::Subscription::is_provisional).
+    /// Whether the watch has to do without the bucket's change feed for now. The writes of its events then need not be
+    /// on a majority of the replicas.
     pub(super) is_provisional: bool,
 }
 
@@ -113,6 +114,7 @@ impl KeyReader {
         for (name, size) in sizes {
             // The read must find the writes of the events. An entry of the change feed does not come again, and a read
             // within a group may lack a majority.
+            // `is_settled` is set for a watch that follows the change feed.
             let must_find_reported = options.is_settled || self.is_of_group;
             let reported = if must_find_reported { Some(reported_writes(name, &events[..count])) } else { None };
 
@@ -168,9 +170,11 @@ impl KeyReader {
 
         if bucket.keep_changes.is_some() && !self.is_provisional {
             // No later event would correct a stale read for a client that follows the change feed.
+            // So the read needs a strict majority, and waits for its read repairs.
             RequestOptions { r: bucket.follower_quorum(), ..options }.for_follower(&bucket)
         } else if self.is_of_group {
             // A group must be served whenever a GET would be.
+            // So the read tries a majority first, and falls back to the bucket's R.
             options.preferring_a_majority(&bucket)
         } else {
             options.with_a_majority(&bucket)

@@ -2,6 +2,12 @@
 //!
 //! Events that the client has not asked for are dropped. Some of the others need their key to be read first, which is
 //! done for several events at a time. An event with an empty key is a *gap*: it says that writes may be missing.
+//!
+//! Each event carries an *id*, from which the client can resume. The client's *position* is that id, plus a cursor into
+//! the change feed if it has got further than the id can safely say.
+//!
+//! Reading a key can find later writes than its event, so the client gets them early. `reader` remembers those keys in
+//! `sent_ahead`, and `was_sent` tells which events are then no news.
 
 use std::sync::Arc;
 
@@ -43,6 +49,7 @@ impl Watcher {
             for (event, position) in ready.iter().zip(&mut positions) {
                 // With a change feed, a failed read ends the response. The client resumes from an earlier id, and gets
                 // the key once it can be read. Otherwise the event is sent with the error.
+                // A provisional watch has to do without the feed for now.
                 let follows_feed = has_change_feed && !self.reader.is_provisional;
                 if follows_feed && reads.get(&event.key).is_some_and(Result::is_err) {
                     return Err(Stopped::Ended);
@@ -50,6 +57,7 @@ impl Watcher {
                 self.send_event(event, position, &reads).await?;
             }
 
+            // Forgets the keys in `sent_ahead` whose events have now arrived.
             self.reader.note_passed(ready);
             remaining = later;
         }
@@ -63,6 +71,7 @@ impl Watcher {
         position: WatchPosition,
         reads: &ReadResults,
     ) -> Result<(), Stopped> {
+        // Watchers take turns to catch up on missed events. This fails if the turn is over, before the position moves.
         self.wait_for_client_in_turn().await?;
         self.position = position;
 

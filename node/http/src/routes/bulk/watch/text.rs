@@ -34,6 +34,7 @@ struct GapData {
 /// What the data of an event has besides [`ChangeData`].
 pub(super) enum ExtraFields<'a> {
     Nothing,
+    /// The values, written byte for byte, for easy reading, or both.
     Values(Spelling),
     /// Why the key could not be read.
     Error {
@@ -57,6 +58,7 @@ pub(super) fn change(
     let context = sealed_context(state, bucket, &event.key, object, extra);
 
     // A client removes the key after an `expire`. So if only one of several siblings expires, the event shows the rest.
+    // `shown` has the versions that a GET would return.
     let shown: Vec<&Sibling> = object.shown(now_us, conflict).collect();
     let kind = match shown.len() {
         0 if event.expired_us.is_some() => "expire",

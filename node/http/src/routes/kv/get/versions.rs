@@ -8,6 +8,9 @@
 //!
 //! Every result has a context token for the client's next write. Beside the causal context, a token holds the fields
 //! that the client has seen if the value is a document, and otherwise *citations*: the receipts of recent writes (V14).
+//!
+//! A version is *live* if it is neither deleted nor expired. Its *name* is the dot by which clients know it, and an
+//! ETag is made from the names of one or more versions. `asked` is the checked request.
 
 use http::HeaderValue;
 use rondo_coordinator::ReadAnswer;
@@ -61,6 +64,7 @@ pub(super) fn present(
         // The client has named one version.
         (ResponseFormat::Version(wanted), all) => {
             let Some(version) = find_version(wanted, all) else {
+                // The error has an empty context, so a write with it replaces no version.
                 let nothing_seen = objects::header_text(token_for(asked, read, &CausalContext::default(), now_us));
                 return Err(no_such_version(wanted, all, read).header(CONTEXT, nothing_seen));
             };

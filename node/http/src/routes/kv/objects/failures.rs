@@ -2,6 +2,10 @@
 //!
 //! The handlers call [`failed`] whenever a read or a write of a key fails. The error of a write also states its
 //! *outcome*, which tells the client whether the write may have taken effect despite the error.
+//!
+//! `asked` is the request that has failed. Some errors give the client a context for its next attempt, encoded as a
+//! *token* by `seal_with_seen_fields`. Beside the context, a token carries either citations or, for a document, a
+//! record of the fields that the client has seen.
 
 use std::time::Duration;
 

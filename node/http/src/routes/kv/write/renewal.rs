@@ -6,6 +6,11 @@
 //!
 //! During an upgrade from a release without such renewals, the value is written as a new version instead, which can
 //! conflict with a concurrent write. A document is not renewed here: its renewal is a patch that changes no field.
+//!
+//! A retry needs more care, because its first attempt may have changed what it reads: a short TTL may have ended the
+//! value. So before a renewal is refused, the key's receipts are searched for an earlier attempt that succeeded.
+//!
+//! A version's *name* is the dot by which clients know it. `asked` is the checked request.
 
 use std::time::Duration;
 
@@ -30,6 +35,7 @@ const READ_RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 /// Gives the key's value the TTL of this write.
 pub(super) async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) -> Result<Written, Problem> {
+    // `EXACT_WRITES` is the cluster version from which keys have receipts, without which a retry cannot be recognised.
     let has_receipts = state.view()?.cluster_version() >= ClusterVersion::EXACT_WRITES;
     let idempotency_key = if has_receipts { write.asked.idempotency_key } else { None };
     let mut asked = ObjectRequest { idempotency_key, ..write.asked.clone() };
@@ -65,6 +71,7 @@ pub(super) async fn renew(state: &HttpState, write: Write<'_>, timing: &mut Requ
         let change = write_back(&write.change, version, unchanged);
 
         let keeps_version_name = change.renews();
+        // A receipt `follows` a version that was written no later than the receipt's attempt.
         let was_replaced_since_first_attempt = earlier_receipt.is_some_and(|receipt| !receipt.follows(version));
 
         match send(state, Write { asked: &asked, change, ..write }, timing).await? {
@@ -176,6 +183,8 @@ fn replay_earlier_attempt(
 
     let id = idempotency_key.of_renewal().id.get();
     let receipts = read.object.receipts();
+    // `since_us` is when the first attempt was made, and a receipt is kept for `window_us`. After that, the whole row
+    // may have been reaped. A busy key can forget a receipt sooner, which `may_lack_since` tells.
     let may_be_reaped = since_us.saturating_add(Receipt::window_us(id)) < state.service().wall_us();
 
     if let Some(receipt) = receipts.of(id) {
