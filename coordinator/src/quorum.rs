@@ -7,6 +7,9 @@
 //! A quorum is a list of requirements, each of the form "so many votes from this set of replicas". Most requests have
 //! one. `each-quorum` has one for each site, and a write to a moving partition has them for both the old and the new
 //! replicas. A set of replicas is a bit mask, in which bit `i` stands for `Quorum::replicas[i]`.
+//!
+//! A *fallback* can cast the vote of a replica in a sloppy quorum. The *first set* is the replicas that serve reads,
+//! and a moving partition adds a second set.
 
 use rondo_ring::topology::Placement;
 use rondo_ring::{NodeId, ReplicationFactor, Topology};
@@ -131,6 +134,7 @@ impl Quorum {
         (usage, level): (LevelUse, ConsistencyLevel),
         own_site: &str,
     ) -> Self {
+        // The two sets have different N while the bucket's N changes.
         let (read_n, other_n) = placement.n.in_phase(placement.phase);
         let site_of = |node| site(topology, node);
 
@@ -202,7 +206,8 @@ impl Quorum {
         }
     }
 
-    /// Makes the vote of this replica insufficient by itself, unless there is no other replica.
+    /// Makes the vote of this replica insufficient by itself, unless there is no other replica. A drained node uses
+    /// this, so that it never holds the only copy of an acknowledged write.
     pub(crate) fn require_other_than(&mut self, replica: NodeId) {
         let others = self.set_of(|node| node != replica);
         if others == 0 || !self.is_met_by(|node| node == replica) {

@@ -17,6 +17,10 @@
 //!    (`takeover.rs`, `election.rs`), and then reads the key from a majority (`consulting.rs`). With a lease, it
 //!    answers reads from its own copy (`lease.rs`).
 //!
+//! A *forwarded* request is one that another node has passed on to this one as the leader. To *consult* is to read the
+//! key from a majority. A node *steps down* if its disk is slow or full and a fitter replica can lead without its vote.
+//! A *lease* is a majority's promise to elect no other leader for a while.
+//!
 //! # Invariants
 //!
 //! - **L1** A response depends only on versions that a majority of the replicas has on disk. While a partition moves,
@@ -222,6 +226,7 @@ impl Register {
             retries: 0,
             forwarder: Forwarder::default(),
         };
+        // The first node that is asked to lead gets only a short time to begin, so that a stalled one is left early.
         register.forwarder.may_be_brief = true;
 
         let mut actions = RegisterActions::new();
@@ -289,6 +294,7 @@ impl Register {
     /// Hands a client's request to the leader. A request that a peer has forwarded is led here, or declined.
     fn find_leader(&mut self, now: Now, actions: &mut RegisterActions) {
         let steps_down = self.plan.steps_down(&self.plan.scope.view);
+        // `owns` is true if this node is one of the replicas that serve reads.
         let may_lead = self.plan.owns() && !self.is_behind(now) && !steps_down;
 
         if self.is_from_client() {
@@ -362,7 +368,8 @@ impl Register {
     /// Reports that the key may have discarded the receipt of an earlier attempt. Every other leader would say the
     /// same, so none is asked.
     fn answer_forgotten(&mut self, actions: &mut RegisterActions) {
-        // A client that has not retried its request learns only that the outcome is unknown.
+        // A client that has not retried its request learns only that the outcome is unknown. An operation is *marked*
+        // if it is a retry, or otherwise carries data by which retries are recognised.
         let is_clients_first_attempt = self.is_from_client() && !self.request.operation.is_marked();
         let failure =
             if is_clients_first_attempt { self.unavailable(Outcome::Unknown) } else { Failure::OutcomeForgotten };
@@ -449,6 +456,7 @@ fn majority_plan(request: &RegisterRequest, view: &Arc<View>) -> Plan {
 /// Only then does a leader give up on its round. A replica that is merely slow is worth waiting for, because each new
 /// round makes the requests of a competitor fail.
 fn awaits_only_suspects(plan: &Plan, votes: &Quorum, view: &View) -> bool {
+    // Requests pass over a node that is slow or cannot vote, provided that a majority can do without it.
     let is_suspect = |node| view.liveness(node) != Liveness::Up || plan.passes_over(node, Votes::Majority, view);
     plan.write_set().filter(|replica| votes.is_asked(replica.node)).all(|replica| is_suspect(replica.node))
 }

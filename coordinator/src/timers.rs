@@ -3,6 +3,10 @@
 //! Each such timeout, called a *patience*, is a setting plus an allowance for distance. The allowance is a multiple of
 //! the request's *reach*: the round-trip time to the farthest replica that the request needs. Within a data centre the
 //! reach counts as zero, so the settings apply unchanged.
+//!
+//! The *failover delay* is a shorter wait that comes from measured response times. It applies to a node that has
+//! stalled while others respond. The file ends with the methods by which a `Plan`, a request's list of replicas and
+//! required votes, computes the reach. A *distance* is always a round-trip time.
 
 use std::time::Duration;
 

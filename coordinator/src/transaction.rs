@@ -18,6 +18,11 @@
 //! request that meets an intent can complete or abort its transaction (`resolution.rs`). Clocks decide only when to
 //! abort.
 //!
+//! To *apply* an intent is to make its version the key's value, and to *release* the primary is to remove it. A
+//! *reader* is a transaction that only reads or checks. A *refusal* is the failure of a line's condition or operation.
+//! If the client retries, the keys' receipts show whether the request has committed, and its results are *recalled*
+//! from them.
+//!
 //! # Invariants
 //!
 //! - **N1** A write or a prepare that meets an intent is refused as `Locked`, resolves the intent, and tries again. If
@@ -97,6 +102,7 @@ pub struct Transaction {
     /// highest byte mostly decides.
     attempt: u64,
     kind: TransactionKind,
+    /// The driver's settings for this transaction, such as the cluster version and the limits on reads.
     terms: Terms,
     deadline: Now,
     phase: TransactionPhase,
@@ -121,7 +127,7 @@ struct Entry {
     operation: Operation,
     /// Whether the entry needs an intent. Otherwise it is validated by reading.
     locks: bool,
-    /// The intent that this attempt has laid on the key.
+    /// The intent that this attempt has laid on the key. A serial tells it from all other intents of that key.
     intent: Option<Serial>,
     /// Whether the key, when it took that intent, may have forgotten the receipt of an earlier attempt.
     is_in_doubt: bool,
@@ -262,6 +268,7 @@ impl Transaction {
             return TransactionStep::last(Err(TransactionFailure::not_applied(None, Cause::Contended)));
         }
 
+        // Unlocked keys may need a first read, with which their validation is compared later (N10).
         if self.needs_first_pass() { self.read_first_pass(moment) } else { self.lock_keys(moment) }
     }
 

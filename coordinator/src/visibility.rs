@@ -30,7 +30,8 @@ impl Visibility {
         let replication = view.replication(key.bucket(), bucket.first_n());
         let placement = view.placement(key.token(), replication);
 
-        // A change feed must not report a write that the loss of one disk could undo.
+        // A change feed must not report a write that the loss of one disk could undo. So the holders must be a
+        // majority: of all replicas, or of this site if the bucket's requests stay in it.
         if bucket.keep_changes.is_some() {
             let topology = view.topology();
             let level = (LevelUse::Read, bucket.follower_quorum());
@@ -44,6 +45,7 @@ impl Visibility {
         let r = if bucket.is_linearizable() {
             ConsistencyLevel::Quorum
         } else if is_resizing {
+            // The old and the new replicas differ in number, so a fixed R becomes `quorum` or `all`.
             bucket.r.for_any_n(bucket.n)
         } else {
             bucket.r

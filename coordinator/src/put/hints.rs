@@ -6,6 +6,10 @@
 //!
 //! In a sloppy quorum, a fallback keeps the hint (`sloppy.rs`). If no fallback is left, or if the client is already
 //! answered, this node keeps it.
+//!
+//! The write counts acknowledgements in `plan.quorum`, and `plan.this` is this node. A *round* is one sending of the
+//! new version to the replicas. A blind write has a second round if it must replace versions that the first has
+//! revealed.
 
 use rondo_ring::{Liveness, NodeId};
 use rondo_storage::store::StoreError;
@@ -15,7 +19,8 @@ use super::{Task, Write};
 use crate::{Action, Actions, Now};
 
 impl Write {
-    /// Handles a replica that will not take the write, or whose fallback will not.
+    /// Handles a replica that will not take the write, or whose fallback will not. Asks the next fallback to keep the
+    /// hint if possible, and otherwise keeps it here.
     pub(super) fn on_missed(&mut self, replica: NodeId, now: Now, actions: &mut Actions) {
         // The replica has acknowledged or may still do so, or another fallback was asked in its place.
         if !self.plan.quorum.has_failed(replica) {
@@ -34,6 +39,7 @@ impl Write {
 
     /// Stores the hints that are due, if the write is durable here. A write that has failed here leaves no hints.
     pub(super) fn store_hints(&mut self, actions: &mut Actions) {
+        // Hints are owed if some replica has missed the write, and the write is durable here.
         if !self.phase.owes_hints() {
             return;
         }
@@ -49,7 +55,7 @@ impl Write {
         }
     }
 
-    /// Counts a hint if this node's store has kept it.
+    /// Counts a hint if this node's store has kept it. Then checks whether the client can be answered.
     pub(super) fn on_hinted(&mut self, result: &Result<(), StoreError>, now: Now, actions: &mut Actions) {
         let round = self.phase.round_mut();
         if result.is_ok() {
@@ -65,6 +71,7 @@ impl Write {
     /// 3. Without a new hint, the version would still be there when C is back.
     pub(super) fn renew_hints(&mut self) {
         let round = self.phase.round_mut();
+        // Both counts start again: the hints stored separately, and those in the same batch as the write.
         round.hinted = 0;
         round.version.hinted = 0;
         round.missed_replicas.clear();
@@ -73,6 +80,7 @@ impl Write {
             let has_missed = replica.node != self.plan.this && self.plan.quorum.has_failed(replica.node);
 
             // When the store makes a new version, it puts the hints for replicas that are down in the same batch.
+            // `Rewriting` means that it is about to make one, with a later dot.
             let is_hinted_by_store = round.here == LocalCommit::Rewriting && replica.liveness == Liveness::Down;
             if has_missed && !is_hinted_by_store {
                 round.missed_replicas.push(replica.node);

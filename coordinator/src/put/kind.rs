@@ -7,6 +7,11 @@
 //! A *concurrent version* is a version that another replica holds and that the coordinator lacks. An *attempt* is one
 //! coordinator's try at a request. A request has several attempts if its client retries, or if it is forwarded to a
 //! second replica because the first one is silent.
+//!
+//! In a *second round*, the coordinator sends the write to the replicas again, this time so that it replaces the
+//! concurrent versions that they have reported. An *edit* is a change to a document, such as a PATCH or an increment.
+//! `RequestIdentity` holds the write id, which all attempts share, and whether an earlier attempt may have been carried
+//! out (`is_repeated`).
 
 use rondo_ring::ClusterVersion;
 use rondo_simulation::mutant;
@@ -113,6 +118,7 @@ impl WriteKind {
             OverwriteMark::None
         };
 
+        // Cluster version 8 (`EXACT_WRITES`) brings the formats by which a retry is recognised exactly.
         let has_receipts = plan.scope.view.cluster_version() >= ClusterVersion::EXACT_WRITES;
         let finds_receipts = reads_first && needs_majority && has_receipts;
         let may_begin_late = finds_receipts && is_stopped_by_receipt(change);
@@ -197,6 +203,7 @@ impl OverwriteMark {
         if quorum_size == QuorumSize::SiteMajority {
             return Self::for_local_write(plan);
         }
+        // Versions can carry the mark only from this cluster version on.
         if plan.scope.view.cluster_version() >= ClusterVersion::OVERWRITES { Self::Overwrite } else { Self::None }
     }
 
@@ -205,7 +212,8 @@ impl OverwriteMark {
         let view = &plan.scope.view;
 
         // A mark identifies its site by a short hash. If another site has the same hash, the mark would hide the
-        // concurrent overwrites from that site, whose clients expect siblings.
+        // concurrent overwrites from that site, whose clients expect siblings. `scope.entry` is the node that the
+        // client has asked.
         if has_colliding_site_hash(view.topology(), plan.scope.entry) {
             return Self::None;
         }
@@ -267,6 +275,8 @@ fn may_have_duplicate(origin: Origin, identity: &RequestIdentity) -> bool {
 
     match origin {
         // The sender has asked another replica before. Below cluster version 8, there is no other sign of that.
+        // `exclusive_until` is the time until which no other node carries out the request. Zero means that one may
+        // already be doing so.
         Origin::Peer { exclusive_until: Now::ZERO, .. } => true,
         // This is the first attempt, and its time limit ensures that no other attempt overtakes it. Skipping the read
         // saves a round trip.

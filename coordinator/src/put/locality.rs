@@ -4,6 +4,9 @@
 //! Any two majorities of one site share a replica, so the clients of that site get the usual guarantees of a majority.
 //! But other sites accept writes at the same time. So a local write hides only overwrites from its own site, and its
 //! store must not treat what the write has read as a majority of all replicas.
+//!
+//! The rules below are those that differ for such writes: when a write stays in its site, and which replicas it reads
+//! before it writes. A conditional write normally goes to the key's evaluator, which may be in another site.
 
 use rondo_ring::{NodeId, View};
 use rondo_simulation::mutant;
@@ -62,10 +65,12 @@ impl Write {
     /// Whether the store has asked for a read of a majority of all replicas, because the key of a local write is full.
     ///
     /// A version that has expired in this site may have been renewed in another one, so only such a majority allows the
-    /// store to remove it. The write continues even if that read fails.
+    /// store to remove it. The write continues even if that read fails. Being *full* means that the key has no room for
+    /// another version.
     pub(super) fn asks_for_room(&self) -> bool {
         let is_local_write = self.kind.quorum_size == QuorumSize::SiteMajority;
         let is_plain_value = self.request.change.edit.is_none() && !self.kind.is_conditional();
+        // `is_final` is set when the read is made at the store's request, because the store may ask only once.
         let has_store_asked = self.instructions.findings.is_final;
         is_local_write && is_plain_value && has_store_asked
     }
@@ -76,6 +81,7 @@ impl Write {
         if self.request.stays_in_site() && !self.asks_for_room() {
             Purpose::Read(ConsistencyLevel::LocalQuorum)
         } else if self.request.w.is_regional() {
+            // W is counted by site. Read a majority of all replicas, and also a majority of those in the client's site.
             Purpose::ReadBothMajorities
         } else {
             Purpose::Read(ConsistencyLevel::Quorum)

@@ -7,6 +7,13 @@
 //! If this node's own store refuses the write, nothing is stored yet. So the write begins again, here or at one of the
 //! current replicas. But once the write is stored here, this node coordinates it to the end, even if it is no longer a
 //! replica. Another coordinator would give the write a second dot (C1).
+//!
+//! The write's `plan` holds the replicas, their epoch and their votes (acknowledgements). A refusal carries
+//! `MovedReplicas`: the replicas that the refusing node knows, and the epoch `since` which they have served. A *step*
+//! is an operation whose result is outstanding, and is *outdated* if its acknowledgement would no longer count.
+//! `phase.round()` is `None` until this node's store has given the write its dot.
+//!
+//! A write also begins again if its bucket gets another N before the write is stored (`on_other_n`).
 
 use rondo_ring::{Epoch, FirstN, NodeId, Phase as MovePhase};
 use rondo_storage::store::StoreError;
@@ -38,6 +45,7 @@ impl Write {
             return self.schedule_retry(step, now, actions);
         }
 
+        // A refused merge costs only this node's vote, because the version already exists.
         if step.task == Task::Merge {
             self.on_commit_failed(now, actions);
         } else {
@@ -66,6 +74,7 @@ impl Write {
     pub(super) fn repeat_here(&mut self, now: Now, actions: &mut Actions) {
         match self.phase.round() {
             None => self.begin_again(now, actions),
+            // The store was to write the version again with a later dot, for a second round. Ask it once more.
             Some(Round { here: LocalCommit::Rewriting, .. }) => self.update(actions),
             Some(round) => {
                 self.merge_here(round.version.object.clone(), actions);
@@ -77,6 +86,7 @@ impl Write {
     /// Switches to the replicas that another replica has named in its refusal. Returns true if the write can be sent
     /// again at once.
     pub(super) fn follow_refusal(&mut self, replicas: &MovedReplicas, now: Now, actions: &mut Actions) -> bool {
+        // A version that this node has failed to store is sent to no further replica.
         if self.phase.is_lost_here() {
             return false;
         }
@@ -130,6 +140,7 @@ impl Write {
         // 1. D is receiving the partition, and acknowledges the write.
         // 2. The members change again, so D drops its copy and starts over.
         // 3. If its vote still counted, the client would be told of W copies, of which one is gone.
+        // In the phase `Filling`, the new replicas copy the partition while the old ones still serve reads.
         let is_receiving = phase == MovePhase::Filling && !self.plan.reads_from(node);
         if is_receiving {
             return true;
@@ -202,6 +213,7 @@ impl Write {
         self.decide_kind();
         self.reset_fallbacks();
 
+        // `Unknown` means that a node to which the write was forwarded may have stored it.
         match self.earlier_outcome {
             Outcome::NotApplied => self.begin(now, actions),
             Outcome::Unknown if self.plan.owns() => self.coordinate(now, actions),

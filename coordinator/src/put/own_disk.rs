@@ -3,6 +3,10 @@
 //! The write is forwarded to the other replicas in turn. This node is the last candidate, so it still serves or refuses
 //! the write if none of them does better. A node that is about to stop hands over its conditional writes in the same
 //! way (C31).
+//!
+//! The check is made when the write begins. A conditional write checks again while it waits for its own store to sync
+//! what it has read from a quorum, because the disk may stall during that wait. Handing over a write is unrelated to
+//! the glossary's handover, in which a drained node copies its data.
 
 use rondo_ring::View;
 use rondo_simulation::reached;
@@ -30,9 +34,11 @@ impl Write {
 
         // All nodes must choose the same replica to evaluate a condition, so the plan's rule for that applies.
         if self.kind.is_conditional() {
+            // This node steps down if the others can do without its vote, and a later replica is fitter than it is.
             return self.plan.steps_down(view);
         }
 
+        // A node is passed over if it is slow or cannot vote, and the next coordinator would not need its vote.
         self.plan.passes_over(self.plan.this, self.votes_of_coordinator(), view) && self.may_hand_over()
     }
 
@@ -58,11 +64,13 @@ impl Write {
             return self.answer(Err(Failure::LowDisk), actions);
         }
 
+        // Keep the replicas, and forget their votes.
         self.plan = self.plan.anew(self.plan.scope.purpose);
         self.reset_fallbacks();
 
         let mut candidates = self.other_coordinators();
         candidates.push(self.plan.this);
+        // `Stall::None`: no candidate has yet declined because of a slow disk or a fenced bucket.
         self.forward(candidates, Stall::None, now, actions);
     }
 
@@ -86,6 +94,7 @@ impl Write {
             return self.hand_over(now, actions);
         }
 
+        // The failover delay is how long a request waits for a stalled node. It is `None` until it has been measured.
         if let Some(delay) = self.plan.scope.view.failover_delay() {
             let check_at = now + delay;
             actions.push(Action::WakeAt(check_at.min(self.request.deadline)));

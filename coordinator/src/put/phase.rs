@@ -35,6 +35,7 @@ pub(super) enum Phase {
 /// A version on its way to the replicas. Their votes are counted in the write's plan.
 #[derive(Debug)]
 pub(super) struct Round {
+    /// The store's result: the dot, the encoded object, and the number of hints stored in the same batch.
     pub(super) version: Updated,
     pub(super) here: LocalCommit,
     /// Replicas that have missed the write. This node stores a hint for each as soon as the write is durable here.
@@ -67,7 +68,7 @@ pub(super) struct FirstRound {
 #[derive(Debug)]
 pub(super) struct SecondRound {
     pub(super) round: Round,
-    /// `None` if the version keeps its dot.
+    /// `None` if the version keeps its dot. What the store needs to write the version again with a later dot.
     pub(super) rewrite: Option<Rewrite>,
     /// The object with the dot of the first round. If the second round fails here, the hints contain this object.
     pub(super) first_object: Bytes,

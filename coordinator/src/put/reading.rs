@@ -11,6 +11,10 @@
 //!
 //! A write that needs a majority fails if its read does. Any other write without a condition waits only briefly and
 //! then continues, so that it works on both sides of a network partition.
+//!
+//! The read is a state machine of its own, `Read`, which the driver runs for the write. Its result is kept in
+//! `instructions.findings`, which this node's store receives together with the write. `update` asks the store to make
+//! the write's version, and `fail_here` records that the store will not make it.
 
 use std::sync::Arc;
 
@@ -32,6 +36,7 @@ impl Write {
     /// Reads what a quorum holds, before the condition is evaluated.
     pub(super) fn read_for_condition(&mut self, now: Now, actions: &mut Actions) {
         let mut read = self.quorum_read(None, self.request.deadline, now);
+        // If evaluators of the key wait for each other's writes, this read is also how they learn of each other.
         if self.excludes_other_evaluators() {
             read = read.for_condition();
         }
@@ -54,6 +59,7 @@ impl Write {
 
         let mut read = self.quorum_read(missing, deadline, now).before_write(self.replicas_to_ask());
         if !is_for_store && self.may_be_turned_away() {
+            // A frugal read fails as busy rather than hold a large object.
             read = read.frugal();
         }
         self.begin_read(Box::new(read), actions);
@@ -82,6 +88,7 @@ impl Write {
 
     /// Creates the state machine of a strict read of the write's key.
     fn quorum_read(&self, at_least: Option<CausalContext>, deadline: Now, now: Now) -> Read {
+        // The plan decides which votes the read needs: a majority of all replicas, of the client's site, or both.
         let plan = self.plan.anew(self.votes_to_read());
         let request = ReadRequest {
             key: self.request.key.clone(),
@@ -103,7 +110,8 @@ impl Write {
         actions.push(Action::CatchUp(step, read));
     }
 
-    /// Whether the write fails if its read does.
+    /// Whether the write fails if its read does. It does if W is a strict majority. The exception is a `local-quorum`
+    /// write whose store has asked for a read of all sites only to make room in a full key.
     fn needs_read(&self) -> bool {
         self.kind.needs_majority && !self.asks_for_room()
     }
@@ -111,6 +119,9 @@ impl Write {
     /// How long the write waits for a read that it can do without. The read may need more distant replicas than the
     /// write does. It gets time for them, provided that the write can still begin afterwards.
     fn optional_read_timeout(&self, now: Now) -> Now {
+        // The reach is the round trip to the farthest replica that the read needs. The read gets half of the time that
+        // a forwarded write would get at that distance, but leaves an eighth of the time in which the write must begin.
+        // It always gets at least half of the write's own forwarding timeout.
         let read_distance = self.plan.anew(self.votes_to_read()).reach();
         let wanted = self.timers.reaching(read_distance).forward_timeout() / 2;
 
@@ -127,6 +138,7 @@ impl Write {
         // 1. This node freezes during the read.
         // 2. The client gives up, and writes a newer value through another node.
         // 3. This node wakes. If the write began now, it would replace the newer value.
+        // (`exclusive_until` is set to zero when the client closes its connection.)
         let is_abandoned = matches!(self.request.origin, Origin::Client { .. }) && self.exclusive_until == Now::ZERO;
         if self.is_answered || is_abandoned || now >= self.request.deadline {
             self.fail_here(actions);
@@ -167,6 +179,7 @@ impl Write {
     /// Keeps what the quorum holds, so that the store gets it together with the write.
     fn note_learnt(&mut self, quorum_object: Object) {
         let findings = &mut self.instructions.findings;
+        // `is_weak` would tell the store that the write goes on without having read a majority.
         findings.is_weak = false;
 
         match &mut findings.learnt {
@@ -178,12 +191,14 @@ impl Write {
     /// Merges what the quorum holds into this node's store, before the condition is evaluated.
     fn merge_read(&mut self, quorum_object: &Object, now: Now, actions: &mut Actions) {
         if quorum_object.context.is_empty() {
+            // The quorum holds nothing, so there is nothing to merge.
             return self.evaluate(actions);
         }
 
         let step = self.steps.open(self.plan.this, Task::MergeRead);
         let key = self.request.key.clone();
         actions.push(Action::MergeHere { step, key, object: quorum_object.encode(), durability: Durability::Fsync });
+        // If this node's disk stalls during the sync, the write is handed to another replica.
         self.check_own_sync(now, actions);
     }
 

@@ -41,6 +41,7 @@ impl WriteRequest {
     /// Adapts the request to the N that its bucket has now. An empty bucket can get another N at any time.
     pub fn follow_n(&mut self, n: FirstN) {
         if n.n() != self.n.n() {
+            // A fixed number was meant for the old N, so it becomes `quorum` or `all`, which adapt to the new one.
             self.w = self.w.for_any_n(self.n.n());
         }
         self.n = n;
@@ -55,6 +56,8 @@ impl ForwardedWrite {
     /// # Errors
     /// [`Refusal::Expired`] if it is too late to begin. Nothing was done.
     pub fn into_request(self, age: Now, now: Now) -> Result<WriteRequest, Refusal> {
+        // There are two limits: the time until the client's deadline, and the time within which this node must begin,
+        // because the sender then turns to another replica.
         let (Some(remaining), Some(time_to_begin)) =
             (time_left(self.remaining_ms, age), time_left(self.start_within_ms, age))
         else {
@@ -64,6 +67,7 @@ impl ForwardedWrite {
 
         // If the sender has asked another replica before, that replica may be carrying out the same request.
         let begin_until = now + time_to_begin;
+        // `exclusive_until` is the time until which no other node does so. Zero means that there is no such time.
         let exclusive_until = if is_first { begin_until } else { Now::ZERO };
         let origin = Origin::Peer { exclusive_until, begin_until };
 

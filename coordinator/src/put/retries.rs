@@ -6,6 +6,10 @@
 //!
 //! The replica is asked again even if the other replicas could still meet W, because the write may need it later.
 //! Another replica may fail or hang, or the partition may begin to move.
+//!
+//! A *step* (`OpenStep`) records what one node was asked to do. During the pause, the refused step is replaced by one
+//! with `Task::AskAgain`, and the next wake-up collects all such steps. This node's own store is retried in the same
+//! way if it has yet to learn of a move.
 
 use std::time::Duration;
 
@@ -29,7 +33,8 @@ impl Write {
     pub(super) fn is_worth_asking_again(&self, refused: OpenStep, reply: &ReplicaReply) -> bool {
         let is_temporary = match reply {
             ReplicaReply::Refused(refusal) => *refusal == Refusal::Busy,
-            // The replica does not know yet that the partition moves, or has not raised its fences yet.
+            // The replica does not know yet that the partition moves, or has not raised its fences yet. Either way it
+            // names replicas that are no newer than those for which the write is planned.
             ReplicaReply::Moved(replicas) => replicas.since <= self.plan.epoch,
             _ => false,
         };

@@ -3,6 +3,11 @@
 //! A round begins when this node's store has queued the version. The store's own fsync runs at the same time as those
 //! of the other replicas, and counts as one vote. After each result, `Write::decide` checks whether the client can be
 //! answered. Most writes have one round. A blind write that has missed concurrent versions has a second one.
+//!
+//! The votes are counted in `plan.quorum`, and `plan.this` is this node. A *step* records what one node was asked to
+//! do. It is *outdated* if its acknowledgement no longer counts, for example because the second round has begun. A
+//! replica that does not acknowledge may be replaced after a partition move, be asked again, or get a hint
+//! (`on_reply`).
 
 use bytes::Bytes;
 use rondo_ring::{ClusterVersion, NodeId};
@@ -25,6 +30,7 @@ impl Write {
                 let round = Round::new(version);
                 self.phase = Phase::FirstRound(FirstRound { round, concurrent_versions: CausalContext::default() });
             }
+            // For the second round, the store has written the version again with a later dot.
             Phase::SecondRound(second) if second.round.here == LocalCommit::Rewriting => {
                 // The store may have found the receipt of the first round, which does not make the request a retry.
                 let is_replayed = second.round.version.is_replayed;
@@ -61,7 +67,8 @@ impl Write {
 
     /// Returns the action that asks another replica to merge `object`, which is the version of the current round.
     pub(super) fn merge_action(&self, step: StepNumber, to: NodeId, object: &Bytes, deadline: Now) -> Action {
-        // The base is the digest of the row that the write has replaced. Older nodes do not understand it.
+        // The base is the digest of the row that the write has replaced. Older nodes do not understand it. A replica
+        // that has the same row can skip decoding its receipts.
         let base = match self.phase.round() {
             Some(round) if self.plan.scope.view.cluster_version() >= ClusterVersion::MERGE_BASES => round.version.base,
             _ => None,
@@ -159,6 +166,7 @@ impl Write {
         }
 
         if let ReplicaReply::MergedConcurrent(concurrent_versions) = reply {
+            // The replica has kept other versions beside this one. They lead to a second round, or count as siblings.
             self.note_concurrent_versions(concurrent_versions);
         }
         self.plan.quorum.ack(step.node);
@@ -168,6 +176,7 @@ impl Write {
     /// Handles a replica or a fallback that will not take the write. The failure of an outdated step counts too: the
     /// node is unlikely to take the next request, and its hint should not be delayed until that has failed as well.
     pub(super) fn on_replica_failed(&mut self, step: OpenStep, now: Now, actions: &mut Actions) {
+        // If a fallback has failed, the hint is still owed to the replica that it stood in for.
         let missed_replica = match self.fallbacks.replaced_replica(step.node) {
             Some(replaced) if step.task == Task::Hint => replaced,
             _ => step.node,

@@ -76,6 +76,7 @@ impl Write {
             return self.succeed(actions);
         }
 
+        // Until this time, the client is still waiting for this node, and no other node carries out the request.
         if now < self.exclusive_until {
             return self.begin_second_round(now, actions);
         }
@@ -114,11 +115,13 @@ impl Write {
         self.plan.quorum.reset_votes();
 
         if is_rewritten {
+            // The store makes the version with the later dot, which is then sent to the replicas.
             self.update(actions);
         } else {
             self.send_to_others(&object, now, actions);
             self.merge_here(object, actions);
         }
+        // The hints of the first round do not replace the concurrent versions, so absent replicas need new ones.
         self.renew_hints();
     }
 
@@ -130,6 +133,7 @@ impl Write {
         //
         // So x takes a later dot, and no object with its old dot ever covers y.
         let is_put = self.request.change.value.is_some();
+        // `is_above` is true if some concurrent version has a later dot than this one.
         if is_put && concurrent_versions.is_above(round.version.dot) {
             let mut context = round.version.context.clone();
             context.join(concurrent_versions);

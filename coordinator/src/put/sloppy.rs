@@ -5,6 +5,9 @@
 //!
 //! If no replica can be reached, a fallback coordinates the write. It creates the dot, based on the hints that it keeps
 //! for the replicas, and counts as the first fallback itself.
+//!
+//! `fallbacks` records which fallback stands in for which replica, `plan.quorum` counts the votes (acknowledgements),
+//! and `plan.this` is this node.
 
 use rondo_ring::NodeId;
 use rondo_simulation::reached;
@@ -31,11 +34,13 @@ impl Write {
             return;
         }
 
+        // The forwarding timeout is how long a forwarded write waits for one node before another is asked too.
         let patience = match self.request.origin {
             Origin::Client { .. } => self.timers.forward_timeout(),
             // A forwarded write must be answered before its sender turns to another node.
             Origin::Peer { .. } => self.timers.forward_timeout() / 2,
         };
+        // However late the write is already, the nodes that were just asked get the time that a fallback has to reply.
         let earliest = now + self.timers.fallback_patience();
         let check_at = (self.began + patience).max(earliest);
         actions.push(Action::WakeAt(check_at.min(self.request.deadline)));
@@ -74,6 +79,7 @@ impl Write {
         silent.retain(|replica| *replica != own_vote && self.plan.quorum.is_pending(*replica));
 
         let mut wake_at = self.request.deadline;
+        // `pass_over` assigns one more fallback to each silent replica, as far as there are any left.
         for (fallback, replica) in self.fallbacks.pass_over(silent, &mut self.plan.quorum) {
             reached("silent nodes passed over by writes");
             self.send_hint(fallback, replica, now, actions);
@@ -99,6 +105,7 @@ impl Write {
         let this = self.plan.this;
         self.fallbacks.exclude(&[this]);
 
+        // The replicas whose hints this node keeps itself.
         let mut hint_for = SmallVec::new();
         for (index, replica) in self.plan.write_set_nodes().into_iter().enumerate() {
             self.plan.quorum.fail(replica);

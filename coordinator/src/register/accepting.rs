@@ -3,6 +3,10 @@
 //! Even a request that has changed nothing, such as a write whose condition has failed, needs a majority, because
 //! another node may have taken over (L1). But its value need not travel again. The replicas are only asked to *confirm*
 //! that they have the version, and a replica that lacks it is sent the value afterwards.
+//!
+//! `Register` is the state machine of one request. `Proposed` is its store's result: the outcome for the client, the
+//! encoded version, and the leader's round. `plan.this` is this node, and `conclude` answers the client. If too few
+//! replicas accept, the leader turns to the reserved space of replicas with full disks, or seeks a higher round.
 
 use bytes::Bytes;
 use rondo_ring::view::NodeList;
@@ -24,6 +28,7 @@ impl Register {
         self.full_replicas.clear();
         self.tried_in = self.tried_in.max(proposed.round);
 
+        // A majority is already known to have this version.
         if proposed.is_decided {
             let acks = self.plan.quorum.required();
             return self.conclude(&proposed, acks, now, actions);
@@ -48,13 +53,15 @@ impl Register {
             quorum.fail(replica);
         }
 
+        // The leader's own vote. It is `None` if its disk has yet to report.
         match durable {
             Some(true) => quorum.ack(self.plan.this),
             Some(false) => quorum.fail(self.plan.this),
             None => quorum.ask(self.plan.this),
         }
 
-        // The step number stays the same, because the `Durable` event of the proposal may still be to come.
+        // The step number stays the same, because the `Durable` event of the proposal may still be to come. Full disks
+        // keep a reserve for requests that only complete unfinished work.
         let may_use_reserve = self.may_use_reserve();
         let accepting = Leading::Accepting { proposed: Box::new(proposed), quorum, confirming, may_use_reserve };
         self.phase = RegisterPhase::Leading(accepting);
@@ -63,6 +70,8 @@ impl Register {
 
     /// If the store has carried out the request, notes that the write may take effect from now on (L4).
     fn note_own_attempt(&mut self, outcome: &RegisterOutcome) {
+        // A version counter that the key had reached before this attempt. A later leader needs it to recognise the
+        // attempt. For an intent, the counter known at the start of the request serves.
         let counter_before = match outcome {
             RegisterOutcome::Written { dot, .. } | RegisterOutcome::Replayed { dot, .. } => {
                 dot.counter.saturating_sub(1)
@@ -95,7 +104,8 @@ impl Register {
             return None;
         }
 
-        // A key is settled for the sake of the replicas that lack its version.
+        // A key is settled for the sake of the replicas that lack its version. To *settle* a key is to bring all
+        // reachable replicas up to date, which anti-entropy asks for.
         if self.is_settling() {
             return None;
         }
@@ -159,6 +169,7 @@ impl Register {
         self.count_votes(now, actions);
     }
 
+    /// Answers the client once a majority has accepted, or reacts if no majority is possible any more.
     fn count_votes(&mut self, now: Now, actions: &mut RegisterActions) {
         let RegisterPhase::Leading(Leading::Accepting { proposed, quorum, .. }) = &self.phase else { return };
 

@@ -1,4 +1,8 @@
 //! The actions that a [`Register`](super::Register) request gives its driver, and the events that the driver returns.
+//!
+//! A *round* is a leader's term (a Paxos ballot). A replica that has promised a higher round *outvotes* the leader. A
+//! *group* here is the keys of one partition in buckets with the same N, which share a leader. A *step* number ties an
+//! event to the action that caused it.
 
 use bytes::Bytes;
 use rondo_ring::NodeId;

@@ -6,6 +6,9 @@
 //! The read asks the nearest majority: one replica for the object, and the others for digests. If their copies differ,
 //! or a replica is late, it asks the remaining replicas too. If no majority agrees even then, the read goes to the
 //! leader.
+//!
+//! `Register` is the state machine of the read. Its `plan` lists the replicas, and `plan.this` is this node. `forward`
+//! hands the read to the leader, and `fail` reports that too few replicas can be reached.
 
 use bytes::Bytes;
 use rondo_ring::NodeId;
@@ -87,6 +90,7 @@ impl Agreement {
                 self.envelopes.push((digest, envelope));
                 Some(digest)
             }
+            // The replica has failed, or cannot vouch for its copy.
             Some(ReplicaValue::Unknown(_)) | None => return self.replies.fail(node),
         };
 
@@ -128,7 +132,8 @@ impl Register {
                 continue;
             }
 
-            // One replica is enough to send the object.
+            // One replica is enough to send the object. If this node is a replica, it comes first in the list, and its
+            // own read supplies the object.
             let is_first = actions.is_empty() && agreement.copies.is_empty();
             let want = if is_first { Want::Object } else { Want::Digest };
             let request = ReplicaRequest::Read { key: self.request.key.clone(), want };
@@ -238,6 +243,8 @@ impl Register {
         assert_eq!(votes.decision(), Decision::Satisfied, "invariant: a majority has the version of a read (L1)");
 
         if let Some(version) = object.register() {
+            // Tell this node's store that a majority has the version. Round 0 means that no leader has confirmed it as
+            // the latest.
             actions.push(RegisterAction::NoteVersion { dot: version.dot, confirmed_in: Round(0) });
         }
 

@@ -2,6 +2,9 @@
 //!
 //! The leader's store has evaluated the request, and a majority has the version on which the result is based. This file
 //! turns that result into the response.
+//!
+//! `Proposed` is the store's result: the outcome, the key's encoded object, and the leader's round. `outvoted_by` is
+//! the highest round that any replica has promised to another leader.
 
 use rondo_ring::ClusterVersion;
 use rondo_storage::store::{Proposed, RegisterOutcome};
@@ -25,10 +28,12 @@ impl Register {
             None => Ok(Object::default()),
         };
         let Ok(object) = decoded else { return self.fail(now, actions) };
+        // Drop any versions from a time when the bucket was not linearizable.
         let object = object.into_register();
 
         if let Some(version) = object.register() {
             assert!(Round::of(version.dot) <= proposed.round, "invariant: a leader confirms no later round (L2)");
+            // Tell this node's store that a majority has confirmed the version as the latest in this round.
             actions.push(RegisterAction::NoteVersion { dot: version.dot, confirmed_in: proposed.round });
         }
 
@@ -50,6 +55,8 @@ impl Register {
                 let write = self.write_answer(*dot, &object, acks);
                 Ok(RegisterAnswer::Written { write, sum: *sum })
             }
+            // The request is a retry, and an earlier request of the client has made the write. Only a cluster of a
+            // recent enough version says so in the response.
             RegisterOutcome::Replayed { dot, sum } => {
                 let mut write = self.write_answer(*dot, &object, acks);
                 write.is_replayed = self.plan.scope.view.cluster_version() >= ClusterVersion::REPLAYED_ANSWERS;
@@ -61,6 +68,7 @@ impl Register {
                 context: context.clone(),
                 citations: Default::default(),
             }),
+            // A later line of the same batch has already taken effect on the key.
             RegisterOutcome::Overtaken => Err(Failure::Overtaken),
             RegisterOutcome::Locked(lock) => Err(Failure::Locked(lock.clone())),
             RegisterOutcome::NotANumber => Err(Failure::NotANumber),
@@ -88,6 +96,7 @@ impl Register {
 
         // If the request is a retry, a later write may have replaced its version. The details are then unknown.
         if let Some(version) = object.register()
+            // A version's name is the dot of the client's write, even if a leader has written the version again.
             && version.name() == dot
         {
             answer.siblings = u32::from(version.value.is_some());

@@ -3,6 +3,10 @@
 //! An earlier leader may have left a write that this node lacks, or that only a minority has. So the store refuses the
 //! first proposal on a key, and the leader *consults* the other replicas. It then proposes again, and tells the store
 //! the greatest version that they hold and whether all copies were the same.
+//!
+//! While the partition moves, a majority is not enough: a new replica counts only once the *sources* from which it
+//! copies have replied too (L5). `Witnesses` holds the replicas to ask, and applies that rule. A request that *settles*
+//! the key, for anti-entropy, also waits briefly for the replicas beyond a majority.
 
 use rondo_ring::NodeId;
 use rondo_storage::store::{MajorityRead, Operation};
@@ -60,6 +64,7 @@ impl Consultation {
         MajorityRead {
             round: self.round,
             greatest: self.greatest.as_ref().map(Object::encode),
+            // The outer `Some` says that all agree. The digest inside is `None` if they agree that the key is missing.
             agree_with: if self.all_agree { Some(self.own_digest) } else { None },
         }
     }
@@ -90,6 +95,7 @@ impl Register {
         self.phase = RegisterPhase::Leading(Leading::Consulting(consultation));
 
         if self.is_settling() {
+            // The remaining replicas count as late after the time that a read waits for one replica.
             self.wake_at(now + self.timers.hedge_after(), actions);
         }
         self.check_consultation(now, actions);
@@ -132,11 +138,13 @@ impl Register {
                 // If the replicas themselves could make a majority, the node that has failed is the source of a copy
                 // (L5). Another round would not help, but the voters soon take the move back.
                 let lacks_only_a_source = consultation.quorum.decision() != Decision::Impossible;
+                // `outvoted_by` is the highest round that a replica has promised to another leader.
                 if lacks_only_a_source && self.outvoted_by <= consultation.round {
                     return self.pause(now, PAUSES_FOR_A_SOURCE, actions);
                 }
 
                 self.outvoted_by = self.outvoted_by.max(consultation.round);
+                // Seek a higher round, or leave the lead to another replica.
                 self.take_over(now, actions);
             }
         }

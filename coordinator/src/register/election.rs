@@ -10,6 +10,10 @@
 //!
 //! While the partition moves, the election needs a majority of the old replicas and a majority of the new ones. The
 //! promises hold only for these replicas, so the leader needs new promises when the next step of the move begins.
+//!
+//! The `plan` holds the replicas and counts their promises, and `plan.this` is this node. All nodes put the replicas in
+//! the same order of preference as leader (`plan.leaders()`). A refilled node runs a stricter election, in which all
+//! replicas must promise (`after_refill`).
 
 use std::sync::Arc;
 
@@ -104,6 +108,8 @@ impl Election {
     /// The time limit of this election. It is longer than [`PATIENCE`](Self::PATIENCE) if the nodes are slow (see
     /// [`pace`](crate::pace)) or far apart.
     pub fn patience(&self, pace: Now) -> Now {
+        // `pace` is the time that the nodes currently take to respond or to sync. `farthest` is the round trip to the
+        // farthest replica, and `STEPS_MAX` the most round trips that a request needs.
         let working_time = Self::PATIENCE.max(Awaited::Election.limit(pace));
         let travel_time = STEPS_MAX * self.plan.farthest();
         working_time + travel_time
@@ -140,6 +146,7 @@ impl Election {
         above: Round,
         view: &Arc<View>,
     ) -> (Self, ElectionActions) {
+        // A plan is made for a key's hash. The partition's first hash stands for all of its keys.
         let (token, _) = view.partitions().tokens(group.partition);
         let plan = Plan::new(view, token, group.n, Purpose::Write(level));
         let mut election = Self {
@@ -308,7 +315,8 @@ impl Election {
         if is_first || self.is_after_refill() { ROUNDS_MAX } else { LATER_REPLICA_ROUNDS_MAX }
     }
 
-    /// Whether this node has stepped down since the election began, because its disk has stalled.
+    /// Whether this node has stepped down since the election began, because its disk has stalled. A node *steps down*
+    /// when it leaves the lead to a fitter replica. `plan.scope.view` is the view at the start.
     fn has_disk_stalled(&self, view: &View) -> bool {
         if self.is_after_refill() {
             return false;

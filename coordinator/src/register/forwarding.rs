@@ -9,6 +9,11 @@
 //! for a while, so a replica recognises a request that another replica has already carried out.
 //!
 //! If this node is slow to install a new topology, its requests go to the replicas that already know that topology.
+//!
+//! `forwarder.candidates` holds the nodes that are yet to be asked, in reverse order, and `forwarder.waiting` those
+//! that were asked and have not replied. A candidate must begin within the time that it is given, or refuse.
+//! `forwarder.may_begin()` is true while the last one asked is silent and still has that time. `request.reached` is a
+//! version counter that the key had reached when the request began.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -51,6 +56,7 @@ impl Register {
         // The other replicas have a newer topology, in which the partition's new replicas may lead. They refuse to
         // follow this node, so it goes last.
         if self.is_behind(now) {
+            // These replicas take writes during a move, but do not serve reads in this node's topology.
             for replica in &self.plan.write_only {
                 if replica.liveness == Liveness::Up && replica.node != this {
                     candidates.push(replica.node);
@@ -59,6 +65,7 @@ impl Register {
             candidates.sort_by_key(|node| *node == this);
         }
 
+        // All nodes must choose the same leader, so a late one is not left while the other replicas are just as slow.
         self.forwarder.seeks_common_node = true;
         self.forwarder.begin(candidates);
         self.enter(RegisterPhase::Forwarding(Forwarding::default()));
@@ -66,7 +73,8 @@ impl Register {
     }
 
     /// Gives a late leader more time if the other replicas are no quicker. The driver calls this before each wake-up,
-    /// and before each [setback](ReplicaReply::may_have_timed_out).
+    /// and before each [setback](ReplicaReply::may_have_timed_out). A setback is a reply which shows that the candidate
+    /// may have run out of time. `measure` holds the response times of the nodes.
     pub fn compare(&mut self, measure: Measure<'_>, now: Now) {
         if matches!(self.phase, RegisterPhase::Forwarding(_)) {
             self.forwarder.compare(&self.request.key, &self.plan, measure, now);
@@ -244,6 +252,8 @@ impl Register {
             }
             Ok(ReplicaReply::Register(RegisterReply::Answered(Err(failure)))) => {
                 if matches!(failure, Failure::Unavailable { .. }) {
+                    // The same node becomes the next candidate again if it had only a brief time, or if no other would
+                    // do better.
                     self.forwarder.ask_again(from, Setback::Unfinished, now);
                 }
                 self.on_failure(from, failure, now, actions);
@@ -292,6 +302,8 @@ impl Register {
             Failure::Busy => {
                 forwarding.failure = Some(failure);
                 forwarding.may_have_missed_leader = true;
+                // It cannot write, so it no longer counts as a substitute for a slow replica, which can change the
+                // order.
                 self.sort_candidates(&self.plan.leaders_after_decline(from));
             }
             _ => forwarding.failure = Some(failure),

@@ -6,6 +6,9 @@
 //! A replica whose disk counts as full still has some space left, its *reserve*. The leader lets replicas use their
 //! reserve only to complete unfinished work, and only if the replicas with room are too few or late. Otherwise a single
 //! full node would use up its reserve while the others carry on.
+//!
+//! `full_replicas` lists the replicas that have refused the current version for lack of space. In the tally of votes,
+//! to `forgive` such a replica is to undo its failure, so that it can be asked again.
 
 use rondo_ring::ClusterVersion;
 use rondo_simulation::{mutant, reached};
@@ -35,6 +38,7 @@ impl Register {
     /// Whether replicas may store this request's version in their reserve. The request must only complete what an
     /// earlier one has begun.
     pub(super) fn may_use_reserve(&self) -> bool {
+        // A read may have to write the latest version again, and `Resolve` decides, applies or removes an intent.
         let only_completes = matches!(self.request.operation, Operation::Read | Operation::Resolve(_));
         if !only_completes {
             return false;

@@ -10,6 +10,9 @@
 //!   (`consulting.rs`) and proposes again.
 //!
 //! This file has the proposal, and passes the events of the other steps to their files.
+//!
+//! It also handles a leader that is *overtaken*: a replica has refused it for a higher round or a newer topology. If
+//! the votes that it still lacks are all from replicas that seem down or stalled, it starts again instead of waiting.
 
 use std::sync::Arc;
 
@@ -110,6 +113,7 @@ impl Register {
             (Leading::Consulting(_), Wake) => self.on_late_consultation(now, actions),
             (Leading::Consulting(_), Reply { from, result }) => self.on_consult_reply(from, result, now, actions),
 
+            // The replicas with room are late, so those with full disks may be asked to use their reserved space.
             (Leading::Accepting { may_use_reserve: true, .. }, Wake) if !self.full_replicas.is_empty() => {
                 self.on_late_votes(now, actions);
             }
@@ -144,7 +148,8 @@ impl Register {
         }
 
         // With a failover delay, a forwarded request may have had only that short time to begin (see `forwarder.rs`).
-        // Its sender waits for longer than that, and asks again.
+        // Its sender waits for longer than that, and asks again. The failover delay is the measured time for which a
+        // request waits for a node that has stalled.
         let has_failover_delay = self.timers.failover_delay(&self.plan.scope.view).is_some();
         let extra_time = if has_failover_delay { self.timers.forward_timeout() } else { Now::ZERO };
         if now < self.begin_until().saturating_add(extra_time) { Some(votes) } else { None }
@@ -170,9 +175,12 @@ impl Register {
                 self.tried_in = self.tried_in.max(by);
                 self.take_over(now, actions);
             }
+            // This is the first request on the key in this round. `digest` is that of this node's own copy.
             StoreError::FirstTouch { round, digest } => self.consult(round, digest, now, actions),
             StoreError::Moved => self.pause(now, 0, actions),
             StoreError::IdempotencyKeyReused => self.answer(Err(Failure::IdempotencyKeyReused), actions),
+            // The key may have discarded the receipt of an earlier attempt. A *marked* operation is one that needs
+            // cluster version 8 or later, such as a retry or a part of a transaction.
             StoreError::OutcomeForgotten if self.request.operation.is_marked() || self.has_start_time() => {
                 self.answer_forgotten(actions);
             }

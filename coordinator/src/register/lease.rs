@@ -36,11 +36,13 @@ pub struct LeaseVotes {
 }
 
 impl LeaseVotes {
-    /// Begins the vote, and returns the messages to send. Returns `None` if this node can have no lease.
+    /// Begins the vote, and returns the messages to send. Returns `None` if this node can have no lease. `round` is the
+    /// round in which this node leads the group.
     pub fn begin(group: Group, round: Round, view: &Arc<View>) -> Option<(Self, Vec<(NodeId, ReplicaRequest)>)> {
         let mut plan = group_plan(group, view);
 
-        // A partition that moves has no lease, because its next replicas might not know who holds it.
+        // A partition that moves has no lease, because its next replicas might not know who holds it. Replicas that
+        // take writes but serve no reads exist only during a move. `owns` is true if this node serves reads.
         let is_moving = !plan.write_only.is_empty();
         if is_moving || !plan.owns() {
             return None;

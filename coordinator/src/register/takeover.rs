@@ -3,6 +3,10 @@
 //! The request either asks the driver for an [`Election`](super::Election), or leaves the lead to another replica. All
 //! nodes put a key's replicas in the same order, and prefer the first one as leader. The later replicas hold back, so
 //! that two replicas do not keep deposing each other.
+//!
+//! The request remembers the highest round that a replica has promised to another leader (`outvoted_by`), the last such
+//! round for which it has paused (`yielded_to`), and whether a replica has reported that the partition has moved
+//! (`has_moved`). After `pause`, it looks for the leader again. The number passed to `pause` lengthens the wait.
 
 use std::sync::Arc;
 
@@ -40,6 +44,7 @@ impl Register {
         self.watch_own_disk(now, actions);
     }
 
+    /// Asks the driver to make this node the leader of a round above `outvoted_by`.
     pub(super) fn ask_for_election(&self, actions: &mut RegisterActions) {
         actions.push(RegisterAction::Elect { step: self.step, above: self.outvoted_by, failed_in: self.tried_in });
     }
@@ -50,6 +55,7 @@ impl Register {
             return;
         }
 
+        // The failover delay is how long a request waits for a stalled node. It is `None` until it has been measured.
         if let Some(delay) = self.plan.scope.view.failover_delay() {
             self.wake_at(now + delay, actions);
         }
@@ -57,6 +63,7 @@ impl Register {
 
     /// An election waits for this node's own promise. So if this node's disk hangs, another replica must lead (C21).
     pub(super) fn on_slow_election(&mut self, view: &View, now: Now, actions: &mut RegisterActions) {
+        // This node steps down if its disk is unfit and a later replica can lead without its vote.
         if self.plan.steps_down(view) {
             self.pause(now, 0, actions);
         } else {
@@ -75,6 +82,7 @@ impl Register {
             Ok(()) => {
                 self.has_taken_over = true;
                 self.plan = majority_plan(&self.request, view);
+                // In the newest view, this node may no longer be a replica that serves reads.
                 if self.plan.owns() { self.propose(None, actions) } else { self.pause(now, 0, actions) }
             }
             Err(Failure::Moved(_)) => {

@@ -9,6 +9,9 @@
 //!
 //! So during the copy the leader also needs a majority of the new replicas, and a receiver counts only once its sources
 //! have replied too.
+//!
+//! The copy takes place in the phase `Filling` of a move. A `Handover` describes one copy: a receiver and its sources.
+//! It is unrelated to the handover of a drained node.
 
 use rondo_ring::topology::{Handover, Placement};
 use rondo_ring::{NodeId, PartitionId, Phase, Replication, View};
@@ -79,6 +82,8 @@ fn copies_under_way(view: &View, partition: PartitionId, placement: &Placement<'
 
     // Begin with the copies for every N: a source for buckets with another N sends the rows of this bucket too.
     let mut copies = view.topology().handovers(partition);
+    // A replica that already serves this bucket receives none of its rows, unless the bucket's replicas are changing in
+    // number. Its copies are for other buckets.
     if !placement.may_fill_old_replicas() {
         copies.retain(|copy| !placement.read_set().contains(&copy.receiver));
     }

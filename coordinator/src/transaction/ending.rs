@@ -5,6 +5,11 @@
 //! - After a commit, the secondaries are applied. Then the client is answered, and the primary is removed (*released*).
 //! - An abort removes the primary, and then the secondaries. The [`AbortReason`] decides what follows: an answer,
 //!   further calls to find the answer, or another attempt.
+//!
+//! An *entry* is one line of the transaction, and is named by its index in `entries`, which is sorted by key. Most
+//! methods return a `TransactionStep`: the calls on registers that the driver makes next, and possibly the client's
+//! answer. The `on_` methods take the replies. To *recall* is to collect the results of a commit from the keys'
+//! receipts.
 
 use std::time::Duration;
 
@@ -63,6 +68,7 @@ impl Transaction {
                 self.note_result(self.primary, reply);
                 self.apply(self.secondaries())
             }
+            // The primary is no longer there, so this attempt has not committed and never will.
             Ok(RegisterAnswer::Intent(IntentAnswer::Gone)) => self.on_lost_primary(moment),
             // Some attempt has committed and is complete. If it was this attempt, its secondaries are applied by now,
             // and the removal does nothing.
@@ -70,6 +76,7 @@ impl Transaction {
                 self.remove_secondaries(AfterRemoval::Recall(Committer::This), moment)
             }
             Err(Failure::OutcomeForgotten) => {
+                // The primary's key may have discarded its receipt. The other written keys may still have theirs.
                 let failure = self.failure(self.primary, reply, Outcome::Unknown);
                 self.look_for_commit_receipts(failure, moment)
             }
@@ -212,6 +219,8 @@ impl Transaction {
     fn finish_abort(&mut self, reason: AbortReason, moment: Moment) -> TransactionStep {
         match reason {
             AbortReason::Answer(answer) => self.remove_secondaries_and_answer(answer, moment),
+            // A line's condition has failed. Before the client is told, `refuse` checks that no earlier attempt has
+            // committed, and that no earlier line fails too.
             AbortReason::Refused(refusal) => self.refuse(refusal, moment),
             AbortReason::AlreadyCommitted => self.remove_secondaries(AfterRemoval::Recall(Committer::Earlier), moment),
             AbortReason::Invalidated => self.remove_secondaries(AfterRemoval::BeginAgain, moment),

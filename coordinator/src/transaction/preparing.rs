@@ -6,6 +6,11 @@
 //! If another transaction holds one of these keys, this transaction *gives way*: it removes its intents from all higher
 //! keys, and only then waits. So transactions cannot deadlock (N7). But a transaction with many keys would give way for
 //! ever. After several conflicts it therefore has *precedence*, and aborts transactions of a lower rank instead (N13).
+//!
+//! An *entry* is one line of the transaction, and is named by its index in `entries`, which is sorted by key. Most
+//! methods return a `TransactionStep`, the calls on registers that the driver makes next. Once all intents are laid,
+//! `validate` reads the keys that were left unlocked, and the transaction commits. A *refusal* is the failure of a
+//! line's condition or operation.
 
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Operation;
@@ -80,6 +85,8 @@ impl Transaction {
         let is_secondary = entry != self.primary;
         let primary = if is_secondary { Some(self.intent_id(self.primary)) } else { None };
 
+        // From cluster version 10 on, each key says whether it may have forgotten an earlier attempt (`Lay`). Before
+        // that, the primary alone decides on a retry, and refuses one that it may have forgotten (`LayOrRefuse`).
         let purpose = if self.can_ask_any_key() {
             // With unlocked checks, the transaction takes effect before its commit, so reads must wait for it (N12).
             let has_unlocked_keys = self.entries.iter().any(|entry| !entry.locks);
@@ -129,6 +136,7 @@ impl Transaction {
 
         if let Some(entry) = locked {
             if self.is_readers_primary(entry) {
+                // Read the key to see whether its holder is another reader, whose locks this one can share.
                 return self.probe();
             }
 
@@ -163,6 +171,7 @@ impl Transaction {
                     self.entries[entry].intent = Some(serial);
                     self.entries[entry].is_in_doubt = false;
                 }
+                // The intent is laid, but the key may have discarded the receipt of an earlier commit of the request.
                 Ok(RegisterAnswer::Intent(IntentAnswer::LaidInDoubt(serial))) => {
                     reached("keys that may have forgotten a transaction");
                     self.entries[entry].intent = Some(serial);

@@ -10,6 +10,14 @@
 //!
 //! A *reader* is a transaction that only reads or checks. If another reader already holds the locks that it needs, it
 //! relies on those instead of waiting for them.
+//!
+//! A key's *appearance* is what clients can observe of it: which write it holds, and when that expires. It stays the
+//! same when a leader merely writes the version again. The default appearance is that of a key that no client has
+//! written.
+//!
+//! An *entry* is one line of the transaction, and is named by its index in `entries`, which is sorted by key. Its field
+//! `locks` says whether it gets an intent. Most methods return a `TransactionStep`, the calls that the driver makes
+//! next.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -61,6 +69,8 @@ impl Observation {
         // A missing key appears the same after it was written, deleted and reaped. But it is not reaped while it has
         // the receipt of the delete, so a recent observation can be trusted.
         let was_missing = appearance == Appearance::default();
+        // `window_us(0)` is how long a receipt is kept if the client has not chosen the write's id. An observation
+        // counts as recent for half of that time.
         let is_recent = now < self.pass_began + Now::from_micros(Receipt::window_us(0) / 2);
         !was_missing || is_recent
     }
@@ -99,6 +109,7 @@ impl Transaction {
         has_unseen_key && self.compares_passes()
     }
 
+    /// Whether the unlocked keys are read twice and compared, rather than read once.
     fn compares_passes(&self) -> bool {
         if self.kind == TransactionKind::Reads {
             return true;
@@ -117,7 +128,8 @@ impl Transaction {
         self.continue_pass(pass, moment)
     }
 
-    /// Reads the intent that keeps a reader from laying its primary.
+    /// Reads the intent that keeps a reader from laying its primary. `is_held` makes the driver return the intent
+    /// instead of resolving it.
     pub(super) fn probe(&mut self) -> TransactionStep {
         self.call_each(TransactionPhase::Probing, vec![self.primary], |this, entry| Call {
             is_held: true,
@@ -154,6 +166,7 @@ impl Transaction {
         assert!(!self.holds_primary(), "invariant: a transaction without its primary has no intents (N2)");
         reached("reads under the locks of others");
 
+        // Remember the locks, so that the next attempt takes them if this one fails.
         self.deferred_locks = self.entries_where(|entry| entry.locks);
         for entry in &mut self.entries {
             entry.locks = false;

@@ -8,6 +8,11 @@
 //! - An earlier line fails too (N11). Programs decide by the first line that fails: if a job's key exists and the
 //!   account is empty by now, the job was done. So each earlier line gets a *trial*, which evaluates it without locking
 //!   its key.
+//!
+//! A *refusal* is the failure of a line's condition or operation. The request is *new* if no attempt of it has
+//! committed. A witness replies `Repeated` if it has the receipt, and `New` if it has none and cannot have forgotten
+//! one. If no key can tell, the client gets `forgotten()`, a failure with an unknown outcome. An *entry* is one line,
+//! and is named by its index in `entries`, which is sorted by key.
 
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Operation;
@@ -107,6 +112,7 @@ impl Transaction {
     pub(super) fn on_inquired(&mut self, replies: Vec<(usize, Reply)>, inquiry: RefusalInquiry) -> TransactionStep {
         if any_reply_is(&replies, IntentAnswer::Repeated) {
             reached("refusals of transactions that had committed");
+            // Answer with the results of that commit, which the receipts hold.
             return self.recall(Committer::Earlier);
         }
 

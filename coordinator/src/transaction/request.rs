@@ -120,7 +120,8 @@ impl TransactionKind {
         match (self, &line.operation) {
             (Self::Reads | Self::Checks, _) => false,
             // A check may stay unlocked only if reads wait for the transaction's intents (N12). Nodes of earlier
-            // releases let reads pass every undecided intent.
+            // releases let reads pass every undecided intent. So checks lock their keys until the cluster has reached
+            // the version `OPTIMISTIC_CHECKS`.
             (Self::Writes, Operation::Check(_)) => cluster_version < ClusterVersion::OPTIMISTIC_CHECKS,
             (Self::Writes, _) => true,
         }
@@ -222,6 +223,7 @@ fn entry_operation(operation: Operation, write_id: u64, attempt: &Attempt) -> Op
 
     let change = operation.change_mut().expect("invariant: a line is a write, an addition or a check");
     change.metadata.write_id = write_id;
+    // `guards_ttl` belongs to the line: it refuses the write if the present value has a TTL.
     change.attempt = Attempt { guards_ttl: change.attempt.guards_ttl, ..attempt.clone() };
 
     // If a power cut took an intent from a majority, half of the transaction would remain.

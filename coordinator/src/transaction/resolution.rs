@@ -10,6 +10,11 @@
 //! - [`Obstacles`] tells whether a reply shows an intent that must be resolved.
 //! - [`Waiter`] decides how long to leave the intent to its coordinator.
 //! - [`Resolution`] makes the calls that resolve it.
+//!
+//! An intent's `Lock` holds its *serial*, which tells it from all other intents of the key, and its `Role`: an
+//! undecided primary, a committed primary with the list of its secondaries, or a secondary with the id of its primary.
+//! A transaction's *rank* is its attempt number. One with many keys can have *precedence*, and then aborts undecided
+//! transactions of a lower rank without waiting (N13). A `manner` is an `AbortPolicy`.
 
 use std::time::Duration;
 
@@ -220,6 +225,7 @@ impl Resolution {
     }
 
     fn read_primary(&mut self, primary: IntentId) -> Progress {
+        // If the bucket's generation has changed since the primary was laid, the reply is `Gone`.
         let call = Call { generation: Some(primary.serial.generation), ..Call::new(&primary.key, Operation::Read) };
         self.phase = ResolutionPhase::ReadingPrimary(primary);
         Progress::Ask(vec![call])
@@ -349,7 +355,8 @@ impl Waiter {
     /// For how long a primary may be undecided before others abort it.
     ///
     /// `round_trip` is the round trip to the farthest member, and `pace` is the [pace](crate::pace) of the nodes. The
-    /// pace counts so that transactions do not abort each other for ever if all nodes are slow.
+    /// pace counts so that transactions do not abort each other for ever if all nodes are slow. The pace is the time
+    /// that nodes currently take to respond or to sync their disks.
     pub fn patience(round_trip: Duration, pace: Duration) -> Duration {
         let for_distance = Self::PATIENCE_ROUND_TRIPS * round_trip;
         let for_slow_nodes = Self::PATIENCE_PACES * pace.min(Self::PACE_COUNTED_MAX);

@@ -5,6 +5,10 @@
 //! has the receipt, the transaction has committed, and otherwise the request is *new*.
 //!
 //! If the transaction has committed, its results are *recalled* from the receipts, and the client gets them again.
+//!
+//! A key replies `Repeated` if it has the receipt, and `New` if it has none and cannot have forgotten one. The question
+//! arises when a client retries, and also when this coordinator cannot learn the outcome of its own commit from the
+//! primary. An *entry* is one line of the transaction, and is named by its index in `entries`.
 
 use rondo_ring::ClusterVersion;
 use rondo_simulation::reached;
@@ -91,6 +95,7 @@ impl Transaction {
     fn commit_receipt_call(&self, entry: usize) -> Call {
         // The key only has to remember back to when this coordinator got the request.
         let own = &self.entries[entry].change().attempt;
+        // `asked_us` is that time, and `since_us` is the earliest time at which an attempt can have begun.
         let attempt = Attempt { is_repeated: true, since_us: own.asked_us, ..own.clone() };
 
         let mut call = self.receipt_call(entry, attempt);

@@ -56,7 +56,8 @@ impl Call {
         Self { waits: true, ..Self::new(key, Operation::Read) }
     }
 
-    /// A call that commits, aborts, applies or removes one intent. For `request`, see [`Step::request`].
+    /// A call that commits, aborts, applies or removes one intent. For `request`, see [`Step::request`]. It is the
+    /// transaction's write id, or 0 if the caller does not need the result of the write.
     pub(super) fn on_intent(id: &IntentId, request: u64, action: Action) -> Self {
         let step = Step { serial: id.serial, request, action };
         let call = Self::new(&id.key, Operation::Resolve(Box::new(step)));

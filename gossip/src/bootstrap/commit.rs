@@ -2,6 +2,10 @@
 //!
 //! A member that has accepted a proposal can accept no other until it knows the outcome (G1). The proposer therefore
 //! repeats its commit until every member has confirmed it, and the members that are still waiting ask for the outcome.
+//!
+//! A node's state is `Free`, `Accepted` while it is bound to a proposal, or `Formed` once it is a member. The last two
+//! hold the `BootstrapRecord`, which describes the cluster: its id, its proposer and its initial members. `request_to`
+//! addresses one particular member, and `request_at` whichever node listens at an address.
 
 use rondo_ring::NodeId;
 

@@ -3,6 +3,10 @@
 //! In every round, a candidate sends an introduction to its seeds and to all candidates that it knows. An introduction
 //! describes the sender and lists the addresses of the candidates that the sender knows, so nodes that share a seed
 //! soon know each other. A node that already belongs to a cluster responds with a description of that cluster.
+//!
+//! The introduction is the type `Candidates`. Its `options` are the bootstrap settings that all initial members must
+//! share, and are `None` for a node that only waits to join. `formed` is the id of an existing cluster that the sender
+//! has heard of. This file also describes, for the operator, why the known candidates cannot form a cluster.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

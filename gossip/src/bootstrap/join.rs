@@ -3,6 +3,9 @@
 //! The node sends its request to every address that it knows, again and again. The members pass the request on to the
 //! voters, and respond with an [`Admission`] once the voters have decided a topology that includes the node. If the
 //! node has the name of a member that is down, it replaces that member (G10).
+//!
+//! The node's state is `Free` until it is admitted, and `Formed` afterwards. A `BootstrapRecord` describes how a
+//! cluster was formed: its id and its initial members.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,6 +46,7 @@ impl Bootstrap {
         addresses.extend(join_request.initial_addresses.iter().cloned());
         addresses.remove(&self.this.peer_addr);
 
+        // The request describes this node, and names the highest cluster version that it supports.
         let message = Message::Join(Box::new(self.this.clone()), self.highest);
         addresses.into_iter().map(|address| request_at(address, message.clone())).collect()
     }

@@ -3,6 +3,10 @@
 //! The proposer commits once every member of the proposal has accepted (G2). It withdraws the proposal if a member
 //! declines, or if the members take too long. A node accepts only one proposal at a time, so two proposals that share a
 //! member cannot both be committed (G1).
+//!
+//! A *candidate* is a node without a cluster. Its `options` are its bootstrap settings, of which `expect` is the number
+//! of initial members. Its state is `Free`, then `Accepted` while it is bound to a proposal (its own too), and `Formed`
+//! once that is committed. `failure` tells the operator what the node is waiting for.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -42,6 +46,8 @@ impl Bootstrap {
             return;
         }
 
+        // Every proposal includes the first seed that can be a member, so that nodes with the same seeds cannot commit
+        // two proposals. An error means that the node must wait for a seed.
         let required_seed = match self.required_seed(options.expect, now) {
             Ok(seed) => seed,
             Err(awaited) => {

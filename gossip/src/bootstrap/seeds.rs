@@ -4,6 +4,9 @@
 //! - Every proposal includes the first seed that can be an initial member. So all proposals of nodes with the same
 //!   seeds share a member, and since that member accepts one proposal at a time, at most one is committed (G1).
 //! - Members announce their cluster to the address of an absent member, where an empty node may have started.
+//!
+//! A *candidate* is a node without a cluster, and `Candidates` is the introduction that such nodes exchange. A node
+//! that receives one with a cluster id in `formed` never proposes a cluster.
 
 use std::time::Duration;
 

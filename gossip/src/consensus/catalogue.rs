@@ -14,6 +14,10 @@
 //! and [`Catalogue::reply`] takes a response. Before the caller sends a response, it makes [`Catalogue::state`] and
 //! [`Catalogue::base`] durable, and puts their entries, the [`Table`], into force. A request to the node itself takes
 //! the same path.
+//!
+//! The *known* edition is the latest that this node has learnt, and its *epoch* is its version number. Its *position*
+//! is its place in the chain. A voter *abstains* while its disk may be an old copy that lacks some of its votes. A
+//! *recovery* continues the chain after a majority of the voters is lost for good.
 
 mod edition;
 mod edits;
@@ -144,12 +148,14 @@ impl Catalogue {
         self.decisions.known()
     }
 
-    /// See [`Decisions::confirm_disk`].
+    /// See [`Decisions::confirm_disk`]. The disk is the one that this node last wrote, so no vote is forgotten and the
+    /// node may vote.
     pub fn confirm_disk(&mut self) {
         self.decisions.confirm_disk();
     }
 
-    /// See [`Decisions::distrust_disk`].
+    /// See [`Decisions::distrust_disk`]. The disk is an old copy, so the node abstains until it learns a decision that
+    /// is made from now on.
     pub fn distrust_disk(&mut self) {
         self.decisions.distrust_disk();
     }
@@ -207,6 +213,8 @@ impl Catalogue {
             Request::Base { of, after } if of == self.base.of => Answer::Base(Some(self.base.page(&after))),
             Request::Base { .. } => Answer::Base(None),
             Request::Registry { after } => Answer::Registry(takeover::registry_page(registry, &after)),
+            // The sender has an old disk, and may have forgotten its votes on the successor of the edition `after`. It
+            // gets this node's latest edition in response.
             Request::LacksVotes(after) => {
                 self.note_lost_votes(from, after);
                 Answer::Decision(self.decisions.handle(decisions::Request::Ask))
@@ -275,6 +283,7 @@ impl Catalogue {
             Known(edition) if self.lacks_base(&edition) => self.begin_fetch(from, edition, now),
             // Two editions at one position mean that voters with old disks have decided a second time (G25).
             Known(edition) if edition.position() == self.known().position() && edition != *self.known() => {
+                // Only a further decision reunites the two.
                 self.upkeep.forked_at = Some(edition.position());
             }
             response => {

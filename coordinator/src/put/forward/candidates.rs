@@ -3,6 +3,10 @@
 //! Any replica can coordinate an ordinary write, so the nearest one is asked first. In a sloppy quorum the fallbacks
 //! follow. A conditional write goes to the key's *evaluator*, which is the replica that all nodes choose for conditions
 //! on that key. So does a *serial* write, which has no condition but must not race with writes that have one.
+//!
+//! `Write` is the state machine of one write. Its `plan` holds the key's replicas, and `plan.this` is this node.
+//! `plan.owns()` is true if this node is a replica that serves reads, and so may coordinate. `fallbacks` is empty in a
+//! strict quorum.
 
 use rondo_ring::NodeId;
 use rondo_ring::view::NodeList;
@@ -18,6 +22,7 @@ impl Write {
     }
 
     /// The votes that any coordinator of the write needs. They decide whether a slow replica can be passed over.
+    /// `Votes::Requested` is W of the request, and `Votes::Sloppy` means that fallbacks can vote too.
     pub(in crate::put) fn votes_of_coordinator(&self) -> Votes {
         if self.kind.is_conditional() {
             return Votes::Majority;
@@ -49,6 +54,7 @@ impl Write {
         nodes
     }
 
+    /// The nodes that may coordinate the write, in the order in which they are asked.
     fn all_coordinators(&self) -> NodeList {
         if self.kind.is_conditional() {
             return self.evaluators();
@@ -73,6 +79,7 @@ impl Write {
 
     /// The replicas that may evaluate a condition, in an order that is the same on every node (C13).
     fn evaluators(&self) -> NodeList {
+        // The order is the one in which replicas are asked to lead a register. It omits those that are down.
         let mut replicas = self.plan.leaders();
         replicas.retain(|replica| self.may_coordinate(*replica));
         replicas
@@ -85,6 +92,7 @@ impl Write {
 
     /// Whether a replica may coordinate the write.
     pub(in crate::put) fn may_coordinate(&self, replica: NodeId) -> bool {
+        // True if the votes of fallbacks count towards W.
         let fallbacks_count = self.request.quorum == QuorumKind::Sloppy && !self.kind.is_conditional();
         if fallbacks_count || !self.request.stays_in_site() {
             return true;

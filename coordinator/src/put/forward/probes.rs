@@ -39,6 +39,8 @@ impl Write {
         let Phase::Forwarding(forwarding) = &self.phase else { return };
         self.has_probed = true;
 
+        // A replica is asked for the digest of its copy, and a fallback for what it keeps in hints. Only the arrival of
+        // the reply matters, not its content.
         let replicas = self.plan.reachable_in_read_set().into_iter().map(|node| (node, Want::Digest));
         let fallbacks = self.fallbacks.best_first().take(FALLBACKS_FOR_SILENCE_MAX).map(|node| (node, Want::Hinted));
 
@@ -47,6 +49,7 @@ impl Write {
                 continue;
             }
 
+            // The reply comes back with this step number, by which the write recognises it as that of a probe.
             let step = self.steps.open(to, Task::Probe);
             let request = ReplicaRequest::Read { key: self.request.key.clone(), want };
             actions.push(Action::Send { step, to, request, deadline: self.request.deadline });

@@ -33,7 +33,8 @@ pub(super) enum DeclineReason {
     Expired,
     /// The node does not know yet that it is a replica. It may be asked again.
     NotYetReplica,
-    /// Its disk was too slow, or the bucket was fenced. If no other node does better, the write begins again.
+    /// Its disk was too slow, or the bucket was fenced. If no other node does better, the write begins again. A bucket
+    /// is *fenced* while its requests are paused for a change of its mode or N.
     Stalled,
     /// A failure that the client can act on, if no other node does better.
     Reported(Failure),
@@ -43,7 +44,9 @@ pub(super) enum DeclineReason {
 }
 
 impl DeclineReason {
-    /// How the node has run out of time. `None` if more time would not have helped.
+    /// How the node has run out of time. `None` if more time would not have helped. `Setback::Expired` means that the
+    /// request arrived too late, and `Setback::Unfinished` that the node did not get its votes, or that its store was
+    /// not ready in time. The caller may then ask the same node again.
     pub(super) fn setback(&self) -> Option<Setback> {
         match self {
             Self::Expired => Some(Setback::Expired),
@@ -82,6 +85,8 @@ impl ForwardReport {
 
     fn of_failure(failure: Failure, epoch: Epoch) -> Self {
         match failure {
+            // `Moved` says that the node is not a replica, in a layout that dates from the epoch `since`. If that is
+            // before the write's epoch, it is the node that is out of date.
             Failure::Moved(replicas) if replicas.since < epoch => Self::Declined(DeclineReason::NotYetReplica),
             Failure::Moved(_) | Failure::LowDisk => Self::Declined(DeclineReason::Unavailable),
             // The cause may be this one replica's disk or its view of the cluster, so another replica may succeed.

@@ -5,6 +5,10 @@
 //! have grown too large, the next edition takes its predecessor as a new base.
 //!
 //! A [`Table`] reads an edition together with its base, and a [`Draft`] builds the next edition.
+//!
+//! An edition's *epoch* is its version number, and its `Position` is its place in the chain of decisions. A *recovery*
+//! continues that chain after a majority of the voters is lost for good. Before a cluster has a catalogue, each member
+//! keeps the same data in a gossiped *registry*. `Entries` is the common way to read all of these.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -179,6 +183,7 @@ impl Edition {
 }
 
 impl Decided for Edition {
+    /// How long a proposer pauses after another has outbid it, unless it learns the decision earlier.
     const YIELD: Duration = Duration::from_secs(1);
 
     fn epoch(&self) -> Epoch {

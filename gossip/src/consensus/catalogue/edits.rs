@@ -7,6 +7,10 @@
 //!    that the client's next request finds the change on any node.
 //!
 //! An edit is applied at most once, and is acknowledged only after a majority of the voters has it (G21).
+//!
+//! `decisions` runs Paxos for the catalogue. A *ballot* is a Paxos proposal number: a round and the proposing node. The
+//! *known* edition is the latest that this node has learnt. A member has an edition *in force* once it has stored it
+//! and uses its entries. `Situation` is this node's current view of the members.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -235,7 +239,8 @@ impl Catalogue {
     }
 
     /// Whether edits can be proposed. They cannot until the catalogue has imported the members' registries, nor while
-    /// it needs a recovery.
+    /// it needs a recovery. A recovery continues the chain of decisions after a majority of the voters is lost for
+    /// good.
     fn takes_edits(&self, situation: &Situation<'_>) -> bool {
         self.known().is_complete() && !self.needs_recovery(situation)
     }
@@ -251,6 +256,7 @@ impl Catalogue {
 
         // A recent promise to another node shows that it is proposing. Round 0 means that there is no promise.
         let has_promised_another = promised.round > 0 && promised.node != self.this;
+        // `YIELD` is the time that a proposer leaves to a competitor.
         if has_promised_another && now < self.edits.promised_at + Edition::YIELD {
             return true;
         }

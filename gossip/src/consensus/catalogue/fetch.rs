@@ -3,6 +3,9 @@
 //! An edition contains only the changes since its *base*, a snapshot of an earlier edition. A node must have all
 //! entries of the edition that it knows (G22). So if it hears of an edition whose base it neither has nor can compute,
 //! it first downloads that base from the sender, page by page, and learns the edition only then.
+//!
+//! The *known* edition is the latest that this node has learnt. A *position* is an edition's place in the chain of
+//! decisions, and a base is named by the position of the edition whose entries it holds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,11 +52,13 @@ impl Catalogue {
         }
 
         // If voters with old disks have made the chain branch, a base with a familiar position can have other entries.
+        // So the base is fetched unless the edition is known to descend from this node's.
         if !edition.follows(self.known()) {
             return true;
         }
 
         let has_base = edition.rests_on(&self.base);
+        // If the base is a snapshot of the known edition, this node already has its entries.
         let can_compute_base = edition.base == known;
         !has_base && !can_compute_base
     }
