@@ -1,4 +1,8 @@
-//! Serves the [`Question`]s that another node sends for a repair, a partition transfer or the agreement before reaping.
+//! Serves the [`Question`]s that another node sends, for one of three purposes:
+//! - A *round* compares the two nodes' Merkle trees, and repairs the rows that differ. It is also called an *exchange*.
+//! - A *transfer* copies a partition to a new replica, or lets a former replica offer its rows before it removes them.
+//! - The *agreement* before reaping extends the stable contexts. Each member reports its write counters (its
+//!   *standing*), the replicas repair each other, and then they *join* the result to the contexts that they have.
 //!
 //! The server calls [`reply_installed`] for each question. Most are answered directly from the store. If the work
 //! involves waiting, such as for a durable write, the returned [`Reply`] tells the server what to do. No state is kept
@@ -6,6 +10,9 @@
 //!
 //! A node must never appear to lack a row that it has merely lost or cannot read, because the other node could conclude
 //! that the row was deleted (A10). So it refuses after a read error, and reports when a partition may be incomplete.
+//!
+//! A `Pair` is this node's store and view, together with the asking node (`peer`). The two *share* a partition or a row
+//! if both are replicas of it. A `Span` is a run of adjacent Merkle leaves, and a *page* is the rows in one message.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId, PartitionId};
@@ -24,8 +31,9 @@ use crate::transfer::pass;
 pub enum Reply {
     /// Send this answer.
     Answer(Answer),
-    /// Merge these rows durably, then answer with [`Answer::Merged`], or with [`Answer::Refused`] if that fails. See
-    /// also [`Answer::Changed`].
+    /// Merge these rows (row key and envelope) durably, then answer with [`Answer::Merged`], or with
+    /// [`Answer::Refused`] if that fails. In a round, [`Answer::Changed`] can replace `Merged`, to say how many of the
+    /// rows were new.
     Merge(Vec<(Bytes, Bytes)>),
     /// Start an exchange with the asking node soon, and answer with [`Answer::Starting`].
     StartExchange,
@@ -33,11 +41,12 @@ pub enum Reply {
     /// [`standing`](crate::stability::standing) for these partitions.
     Standing(Vec<PartitionId>),
     /// Run a [`Round::complete`](crate::Round::complete) with this node. Answer with [`Answer::Merged`] if it succeeds
-    /// and the other node's data is complete, or else with [`Answer::Refused`].
+    /// and the other node's data is complete, or else with [`Answer::Refused`]. Such a round fetches everything that
+    /// the given node has in the given partitions.
     CompleteRound(NodeId, Vec<PartitionId>),
     /// Join these stable contexts, then answer with [`Answer::Merged`], or with [`Answer::Refused`] if that fails.
     /// Before joining, read the store's [`moment`](rondo_storage::store::Stability::moment), and then check that
-    /// [`Pair::replication`] still equals the given number.
+    /// [`Pair::replication`] still equals the given number. That number changes whenever the N of any bucket does.
     JoinStable(Vec<(PartitionId, StableContext)>, u64),
 }
 
@@ -107,11 +116,13 @@ fn is_complete(pair: &Pair<'_>, partition: PartitionId) -> bool {
     pair.store.recovery().sync_status(partition) == PartitionSyncStatus::Complete
 }
 
+/// Compares one hash over the Merkle roots of the shared partitions. If it differs, answers with the roots.
 fn compare_roots(pair: &Pair<'_>, their_hash: u64) -> Answer {
     let roots = Roots::of(pair.store, &pair.partitions());
     if roots.hash() == their_hash { Answer::Same } else { roots.to_answer() }
 }
 
+/// A `Group` names some nodes of one Merkle tree, and asks for the digests that lie `below` levels under them.
 fn all_digests(pair: &Pair<'_>, groups: &[Group]) -> Answer {
     let requested = groups.iter().map(digest_count).fold(0, usize::saturating_add);
     if requested > DIGESTS_MAX || groups.len() > DIGESTS_MAX {
@@ -142,6 +153,7 @@ fn packed_digests(pair: &Pair<'_>, group: &Group) -> Option<Bytes> {
     Some(packed(&digests))
 }
 
+/// Lists the row keys in the spans, each with the digest of its object, after the row `after` and up to `upto`.
 fn versions(pair: &Pair<'_>, spans: &[Span], after: Option<&Bytes>, upto: Option<&Bytes>) -> Answer {
     if spans.len() > SPANS_MAX || !spans.iter().all(|span| pair.shares(span.partition)) {
         return Answer::Refused;
@@ -204,6 +216,7 @@ fn promised_rounds(pair: &Pair<'_>, partition: PartitionId) -> Answer {
 
 /// The leaves of a partition that is being transferred. The asking node may no longer be a replica of it.
 fn leaves(pair: &Pair<'_>, partition: PartitionId) -> Answer {
+    // The table lists each partition's replicas, both before and after a move.
     if !pair.is_in_table(pair.view.this(), partition) {
         return Answer::Refused;
     }
@@ -221,6 +234,7 @@ fn rows(pair: &Pair<'_>, spans: &[Span], after: Option<Bytes>, pages: usize) -> 
         return Answer::Refused;
     }
 
+    // `hands_over_row` selects the rows of the buckets that the asking node gains in this move.
     let (page, damaged_rows) = match pass::read(pair.store, spans, after, pages, |row| pair.hands_over_row(row)) {
         Ok(read) => read,
         Err(StoreError::Damaged) => return Answer::Recovering,
@@ -277,6 +291,8 @@ fn keep_rows(pair: &Pair<'_>, rows: Vec<(Bytes, Bytes)>) -> Reply {
     Reply::Merge(rows)
 }
 
+/// Ensures that no new version of a register in each partition gets a counter up to the given one. A stable context may
+/// then cover that counter.
 fn seal_registers(pair: &Pair<'_>, counters: Vec<(PartitionId, u64)>) -> Answer {
     for (partition, upto) in counters {
         if pair.store.registers().seal(partition, upto).is_err() {
@@ -318,7 +334,8 @@ fn join_stable(
         return Reply::Answer(Answer::Refused);
     }
 
-    // A node takes a new storage instance whenever it may have lost writes.
+    // A node takes a new storage instance whenever it may have lost writes. The first of its two instances is the one
+    // under which it writes as a replica.
     let (instances, _) = pair.store.stability().counters_used();
     if instances[0] != instance {
         return Reply::Answer(Answer::Refused);

@@ -2,7 +2,8 @@
 //!
 //! A node learns of such a *backlog* in two ways. As a coordinator, it notes the writes that a replica has missed,
 //! usually as hints. Its anti-entropy rounds find the missing writes that no node has noted. Both sources give the age
-//! of a missing write, which distinguishes a backlog from ordinary replication lag.
+//! of a missing write, which distinguishes a backlog from ordinary replication lag. A *round* compares this node's data
+//! with one peer's, and repairs what differs.
 //!
 //! The server reports both to [`Backlogs`]. The cluster status, drains and bucket counts collect the resulting
 //! [`Backlog`]s from all members.
@@ -150,7 +151,8 @@ impl Backlogs {
         }
     }
 
-    /// Notes that the round with `peer` has succeeded. A round that fails changes nothing.
+    /// Notes that the round with `peer` has succeeded. A round that fails changes nothing. `has_covered_all` says that
+    /// the round left no partition or difference to a later one.
     pub fn on_round_succeeded(&mut self, peer: NodeId, has_covered_all: bool) {
         let Some(repair) = self.repairs.get_mut(&peer) else { return };
 
@@ -225,6 +227,7 @@ impl HandoffProgress {
 }
 
 impl RepairProgress {
+    /// The backlog of `node`, which is one of the two nodes of the repair and still lacks `unrepaired` keys.
     fn backlog(&self, node: NodeId, unrepaired: u64, now: Duration) -> Option<Backlog> {
         if unrepaired == 0 || now < self.began_at + REPAIR_NOTICED_AFTER {
             return None;

@@ -3,10 +3,12 @@
 //! Rounds and transfers get a [`Pair`] with every step, on the asking and on the answering side. The topology's *table*
 //! lists the replicas of each partition in order, and a bucket is stored on the first N of them. So two nodes can share
 //! a partition without sharing every key in it. While a partition moves, its old and its new replicas both *take
-//! writes*, but reads ask only one of the two sets, the *read set*.
+//! writes*, but reads ask only one of the two sets, the *read set*. A *resize* is a change of a bucket's N, and moves
+//! partitions in the same way.
 //!
 //! The store keeps only the leaves of each partition's Merkle tree. The digest of any other tree node, including the
-//! root, is the XOR of the leaves below it.
+//! root, is the XOR of the leaves below it. `Roots` collects the roots with which a round begins, and `digests`
+//! computes the lower levels.
 
 use rondo_ring::{
     Epoch, FirstN, NodeId, PartitionCount, PartitionId, PartitionSet, Phase, Placement, ReplicationFactor, View,
@@ -64,6 +66,8 @@ impl Pair<'_> {
     /// Whether either node is still copying the partition.
     fn is_being_copied(&self, partition: PartitionId) -> bool {
         let placement = self.view.placement_of(partition, self.n_max);
+        // `Filling` is the phase of a move in which the new replicas, its *receivers*, copy the partition. The
+        // topology's `handovers` name each receiver and its sources.
         if placement.phase != Phase::Filling {
             return false;
         }
@@ -90,6 +94,7 @@ impl Pair<'_> {
     pub(crate) fn is_in_table(&self, node: NodeId, partition: PartitionId) -> bool {
         let topology = self.view.topology();
 
+        // `current` is the table before the move, and `goal` is the table after all moves. Each has its own width, N.
         let mut n_before = topology.current().n();
         if mutant("forgets the replicas of a wider table") {
             n_before = topology.n();
@@ -202,6 +207,7 @@ impl Roots {
     /// The current roots of the partitions in `shared` that can be compared.
     pub fn of(store: &Store, shared: &PartitionSet) -> Self {
         let untrusted = store.recovery().untrusted();
+        // `of` returns the number of partitions in the ring.
         let mut partitions = PartitionSet::empty(shared.of());
         let mut roots = Vec::new();
 
@@ -257,7 +263,9 @@ impl Roots {
     }
 }
 
-/// The digests that a group asks for. Returns `None` if there is no tree, or if the group does not fit it.
+/// The digests that a group asks for. Returns `None` if there is no tree, or if the group does not fit it. A group
+/// names some tree nodes at `depth`, and asks for the digests `below` levels under them. For example, in a tree with
+/// 1,024 leaves, the root with `below` = 6 gives 64 digests of 16 leaves each.
 pub(crate) fn digests(store: &Store, group: &Group) -> Option<Vec<u64>> {
     let leaves = store.merkle().leaves(group.partition)?;
     let height = leaves.len().ilog2();

@@ -2,7 +2,8 @@
 //!
 //! The node that a hint is kept for is its *target*. A *pass* goes through all hints of one target: it reads a page of
 //! them from the store, sends each hint, and removes those that were acknowledged. New hints, and hints that failed,
-//! are left to the next pass. The *window* is the number of hints that may be in flight to a target at once.
+//! are left to the next pass. The *window* is the number of hints that may be in flight to a target at once. A target
+//! is *far* if its measured round trip is long, as it is to another region.
 //!
 //! [`Handoff`] only decides. The server calls [`Handoff::begin_due`] regularly, carries out the returned [`Action`]s,
 //! and reports the result of each.
@@ -169,6 +170,7 @@ struct Delivery {
     delivered: usize,
     /// Whether a read or a send has failed in the current pass. The pass then sends no more hints.
     failed: bool,
+    /// Where the target's hints can be sent, as last given to `begin_due`.
     route: DeliveryRoute,
 }
 
@@ -402,7 +404,8 @@ impl Delivery {
         self.in_flight.is_empty() || self.in_flight_bytes + hint.object.len() <= BYTES_MAX
     }
 
-    /// Allows one more hint in flight after a quick response, and half as many after a slow one (O3).
+    /// Allows one more hint in flight after a quick response, and half as many after a slow one (O3). `distance` is the
+    /// round trip to a far receiver, and otherwise zero.
     fn adapt_window(&mut self, sent_at: Duration, distance: Duration, now: Duration) {
         let is_quick = now.saturating_sub(sent_at) <= SLOW + 2 * distance;
 

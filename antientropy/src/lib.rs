@@ -20,7 +20,8 @@
 //!
 //! A *complete round* gives a node everything that its peer had when the round began. A *page* is the batch of rows in
 //! one message. A region is *later* than another if its nodes come later in a partition's replica list, so that buckets
-//! with a small N have no replicas there.
+//! with a small N have no replicas there. A partition's *sources* are the replicas from which a node copies it, and
+//! that node is the *receiver*. To *distrust* a partition is to mark it as untrusted.
 //!
 //! - **A1** A partition is trusted again only after a complete round with every other node that may own keys of it.
 //!   While a later region is unreachable, it is trusted for the buckets whose replicas have all had their round.
@@ -42,8 +43,8 @@
 //!   the replica lacked.
 //! - **A10** A refusal or an unreadable row never counts as "nothing". A row that a node has seen and does not list
 //!   counts as deleted, so the other replicas would remove their copies.
-//! - **A11** If a round has moved a costly page that the receiver already had, it waits for as long as its rows keep
-//!   arriving in another way.
+//! - **A11** If a round has moved a large page slowly, only to find that the receiver already had its rows, another
+//!   round is probably moving the same rows. The first round then waits for as long as those rows keep arriving.
 
 pub mod answer;
 pub mod backlog;

@@ -4,6 +4,11 @@
 //! find the rows that differ (`reconcile.rs`). A listing holds at most [`ROWS_MAX`] rows, and the next one continues
 //! after its last row. A row key begins with its token, so rows are in the order of the leaves. This has nothing to do
 //! with the listings that clients request.
+//!
+//! A `Span` is a run of adjacent leaves, and a `Pair` is this node's store and view together with the other node of the
+//! round. A listing also has a `PartitionSyncStatus`. From best to worst, that is `Complete` (no write was lost),
+//! `Recovered` (writes may be lost, and all that is left on the disk has been read) or `Recovering` (some is not read
+//! yet).
 
 use bytes::Bytes;
 use rondo_ring::Token;
@@ -16,6 +21,7 @@ use crate::question::{ROWS_MAX, Span, VALUES_BYTES_MAX};
 /// Rows of keys that both nodes own, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Listing {
+    /// Row key, and digest of the object.
     pub(crate) rows: Vec<(Bytes, u64)>,
     /// The last row that the listing covers; `None` if it is complete.
     pub(crate) upto: Option<Bytes>,

@@ -8,6 +8,11 @@
 //!
 //! These types are the wire format, encoded with postcard. New variants go at the end, so that a node of an earlier
 //! release still understands the existing ones.
+//!
+//! Some terms recur below. An *exchange* is an anti-entropy round. A *source* is an old replica from which a new one
+//! copies a partition. A node has *installed* a topology once it refuses operations that were planned for older ones,
+//! and has finished those that it had accepted. A partition is not *trusted* while it may lack writes and awaits a
+//! refill.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId, PartitionId};
@@ -34,7 +39,7 @@ pub(crate) const SPANS_MAX: usize = 1_024;
 pub enum Question {
     /// Compares one hash over all roots that the asking node could compare.
     Compare {
-        /// See [`crate::Roots::hash`].
+        /// The hash of the partitions and their Merkle roots, from [`crate::Roots::hash`].
         hash: u64,
         /// Whether the last exchange of the two nodes ended in agreement. The other node reports this too.
         in_sync: bool,
@@ -79,6 +84,7 @@ pub enum Question {
     /// Asks a member for its [`Standing`]: its write counters and clock, and what it has seen of these partitions.
     Standing(Vec<PartitionId>),
     /// Asks a replica to complete a round with another replica of these partitions. The answer is [`Answer::Merged`].
+    /// After such a round, the replica has everything that the other one had when the round began.
     CompleteRound {
         /// The other replica.
         peer: NodeId,
@@ -89,15 +95,15 @@ pub enum Question {
     StableContexts {
         /// The partitions.
         partitions: Vec<PartitionId>,
-        /// See [`crate::Pair::replication`]. If the other node has a different value, it answers with
-        /// [`Answer::NotInstalled`], unless all the contexts are empty.
+        /// A number that changes with the N of any bucket ([`crate::Pair::replication`]). If the other node has a
+        /// different value, it answers with [`Answer::NotInstalled`], unless all the contexts are empty.
         replication: u64,
     },
     /// Asks a replica to add to its stable contexts. The answer is [`Answer::Merged`].
     JoinStable {
         /// What every replica of these partitions has seen.
         contexts: Vec<(PartitionId, StableContext)>,
-        /// The configuration for which the contexts hold.
+        /// The topology's epoch and the `replication` number for which the contexts hold.
         configuration: Configuration,
         /// The storage instance that the replica had when it reported its [`Standing`].
         instance: ActorId,
@@ -119,8 +125,8 @@ pub enum Question {
         /// The topology that the other node must have installed.
         since: Epoch,
     },
-    /// Asks a replica to [seal](rondo_storage::store::Registers::seal) the registers of each partition up to a counter.
-    /// From cluster version 7 on.
+    /// Asks a replica to [seal](rondo_storage::store::Registers::seal) the registers of each partition up to a counter:
+    /// no new version gets a counter up to it, so a stable context may cover it. From cluster version 7 on.
     Seal(Vec<(PartitionId, u64)>),
 }
 

@@ -9,8 +9,15 @@
 //!    object, so the other node sends a value only if this node lacks it (A5).
 //! 4. **Send** the rows that the other node lacks, and those that still differ after the merge.
 //!
-//! A push fetches nothing. Instead it **offers** summaries of the rows that differ, and sends those that the other node
-//! asks for. Any round pauses if another round turns out to be moving the same rows (`reconcile/overlap.rs`).
+//! A *complete* round must fetch all that the other node had, and a *push* must deliver all that this node had. A push
+//! fetches nothing. Instead it **offers** summaries of the rows that differ, and sends those that the other node asks
+//! for.
+//!
+//! Two side tasks watch the pages. `Overlap` makes the round pause and list the page again if another round turns out
+//! to be moving the same rows. `Overdue` counts the rows that are too old to be writes in flight, so that the cluster
+//! status can say which node is behind. A `Span` is a run of adjacent leaves, and a `Pair` is this node's store and
+//! view together with the other node. The methods of step 3 (`fetch`, `on_values`, `after_merge`) are in
+//! `reconcile/fetch.rs`.
 
 mod fetch;
 mod overdue;
@@ -107,6 +114,7 @@ pub(crate) struct Reconciliation {
     total_leaves: u64,
     overdue: Overdue,
     overlap: Overlap,
+    /// Whether step 3 has made a request yet. The first one may ask for a single row, to learn its age early.
     has_fetched: bool,
     /// The row after which the next page of versions begins; `None` for the beginning of the first span.
     after: Option<Bytes>,
@@ -123,7 +131,9 @@ pub(crate) struct Reconciliation {
     to_send: VecDeque<Bytes>,
     /// The partitions in which a key that both nodes own has differed.
     pub(crate) differing: BTreeSet<PartitionId>,
+    /// The number of keys that the listings have shown to need a fetch or a send.
     pub(crate) keys_differing: u64,
+    /// The number of keys that a merge has changed on this node.
     pub(crate) keys_repaired: u64,
     /// How complete the other node's data is in these partitions. The worst of them counts.
     pub(crate) sync_status: PartitionSyncStatus,
@@ -222,7 +232,8 @@ impl Reconciliation {
         self.list_next_page(pair)
     }
 
-    /// Estimates the number of keys that are still to be repaired. See [`Round::unrepaired`](crate::Round::unrepaired).
+    /// Estimates the number of keys that each node still lacks. `None` unless a row was too old to be a write in
+    /// flight.
     pub(crate) fn unrepaired(&self) -> Option<Unrepaired> {
         let leaves_left = leaves_in(&self.spans);
         let leaves_listed = (self.total_leaves - leaves_left).max(1);
@@ -365,6 +376,7 @@ impl Reconciliation {
     /// Among the rows that only this node has, finds those with versions that the other node has seen replaced.
     fn queue_replaced_rows(&mut self, pair: &Pair<'_>) -> Result<(), StoreError> {
         for row in &self.to_send {
+            // The other node has no such row, which counts as an empty object.
             if let Some(envelope) = self.cover_replaced(row, Object::default(), pair)? {
                 self.to_drop.push((row.clone(), envelope));
             }

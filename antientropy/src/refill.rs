@@ -2,7 +2,8 @@
 //!
 //! The affected partitions are *untrusted*. Each needs a complete round ([`crate::round`]) with each of its *sources*,
 //! the other nodes that may own keys of it (A1, `docs/decisions/0005-refill-before-voting.md`). Rounds move only what
-//! differs. A round that fails keeps what it has merged, and the next one continues from there.
+//! differs. A round that fails keeps what it has merged, and the next one continues from there. A round is *complete*
+//! in that it fetches everything that the source had when it began.
 //!
 //! The server calls [`Refill::next`] to learn which round to run, and which partitions to trust again. Near sources
 //! come first, so that far ones have little left to send.
@@ -10,6 +11,10 @@
 //! A bucket is stored on the first N nodes of a partition's replica list, so a bucket with a small N may have no
 //! replicas in a region that comes later in the list. While such a region is unreachable, the partition is *partly
 //! trusted*: reads count for those buckets, ahead of the others.
+//!
+//! Each source also reports a `PartitionSyncStatus` for its own data. From best to worst, that is `Complete` (it has
+//! lost no write), `Recovered` (it may have, and has read all that is left on its disk) or `Recovering` (it is still
+//! reading).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -88,6 +93,7 @@ impl UntrustedPartition {
     fn follow(&mut self, view: &View, n_max: ReplicationFactor) {
         let this = view.this();
         let placement = view.placement_of(self.partition, n_max);
+        // The replicas that reads ask. While the partition moves, a second set of replicas takes writes too.
         let read_set = placement.read_set();
         let mut replicas: Vec<NodeId> = read_set.iter().copied().filter(|&node| !is_lost(view, node)).collect();
 
@@ -145,7 +151,7 @@ fn is_lost(view: &View, node: NodeId) -> bool {
 fn replica_prefixes(view: &View, replicas: &[NodeId]) -> Vec<ReplicaPrefix> {
     let mut prefixes = Vec::new();
 
-    // During a resize, the store does not know which N a bucket has in each partition.
+    // During a resize (a change of some bucket's N), the store does not know which N a bucket has in each partition.
     if view.topology().is_resizing() {
         return prefixes;
     }
@@ -177,6 +183,7 @@ pub struct Refill {
     in_rounds: BTreeSet<PartitionId>,
     /// The sources whose last round failed, and when each may be asked again.
     paused: BTreeMap<NodeId, Duration>,
+    /// The measured round trip to each member that is far away.
     distances: Distances,
     /// The members of other regions that are down. A round with one of them would only block its partitions, which the
     /// near sources could refill meanwhile.
@@ -189,6 +196,7 @@ impl Refill {
     /// A partition in which this node owns no keys needs no round. A node that is becoming a replica needs one with
     /// each old replica. Members that were declared lost are not asked.
     pub fn new(store: &Store, view: &View, n_max: ReplicationFactor) -> Self {
+        // A round takes as many partitions as it can compare in full, which is `LEAVES_MAX` Merkle leaves.
         let leaves_per_partition = store.merkle().leaf_count().unwrap_or(LEAVES_MAX);
         let mut refill = Self::of([], LEAVES_MAX / leaves_per_partition);
 

@@ -17,6 +17,15 @@
 //! The driver calls [`Round::step`] with an event, carries out the returned action, and passes in its result as the
 //! next event. The round reads the store but never waits, and its memory is bounded by [`LEAVES_MAX`] and one page of
 //! versions. It can be dropped at any moment: merged data stays merged, and the next round finds what remains.
+//!
+//! Steps 2 and 3 are the methods in `round/descent.rs`: `descend` and `on_digests` fill `leaves`, and `check_again` and
+//! `on_confirmation` move those that last to `persistent`. They ask for digests in `Group`s, each of which names some
+//! tree nodes at `depth`, and wants the digests `below` levels under them. A `Span` is a run of adjacent leaves, and a
+//! `Pair` is this node's store and view together with the other node.
+//!
+//! Roots also differ if only one of the two nodes stores some keys, as in a bucket with a small N. A round that finds
+//! no other cause records the difference as *explained*, in the `PairState` that it passes on to the pair's next round.
+//! Later rounds skip the partition while its difference stays the same.
 
 mod descent;
 mod leaves;
@@ -71,7 +80,8 @@ pub enum Action {
     /// Merge these rows here, durably. [`Event::Merged`] or [`Event::Failed`] follows.
     Merge(Vec<(Bytes, Bytes)>),
     /// Like [`Merge`](Self::Merge), for rows that this node copies because it may have lost them
-    /// ([`Store::merge_copy`](rondo_storage::store::Store::merge_copy)).
+    /// ([`Store::merge_copy`](rondo_storage::store::Store::merge_copy)). The store then does not take the absence of a
+    /// version as proof that it was replaced.
     Copy(Vec<(Bytes, Bytes)>),
     /// The round is over.
     Finish(RoundOutcome),
@@ -241,7 +251,8 @@ impl Round {
         }
         self.stable = partitions.iter().copied().zip(contexts).collect();
 
-        // While the rows of a refill arrive, the store must not accept versions that were replaced long ago.
+        // While the rows of a refill arrive, the store must not accept versions that were replaced long ago. After
+        // `expect_copy`, its ordinary merges refuse objects that have no write beyond the given context.
         if *is_refill {
             for (partition, context) in &self.stable {
                 pair.store.stability().expect_copy(*partition, context);
@@ -262,6 +273,7 @@ impl Round {
         let theirs = match answer {
             Answer::Same => ours.clone(),
             Answer::Roots { partitions, roots } => {
+                // `of` returns the number of partitions in the ring.
                 let Some(theirs) = Roots::from_answer(self.shared.of(), partitions, &roots) else { return self.fail() };
                 self.outcome.roots = theirs.partitions.len();
                 theirs

@@ -21,14 +21,14 @@ use crate::round::{PairState, RoundOutcome};
 
 /// Maximum number of concurrent exchanges. Each takes a few MiB of memory.
 const RUNNING_MAX: usize = 2;
-/// Maximum number of roots that a pair sends in a second. Each has 8 bytes.
+/// Maximum number of Merkle roots that a pair sends in a second. Each has 8 bytes.
 const ROOTS_PER_SECOND: u32 = 1_024;
 /// Half of the pause after a failed round. Each further failure of the pair doubles the pause.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 /// Maximum factor by which pauses get longer after rounds without success or progress.
 const BACKOFF_FACTOR_MAX: u32 = 64;
 
-/// A far pair compares once in this many intervals.
+/// A far pair compares once in this many intervals. The interval is the setting `anti_entropy.interval_ms`.
 const FAR_INTERVALS: u32 = 4;
 /// Rows count as arriving for this long after the last ones.
 const ARRIVING_FOR: Duration = Duration::from_secs(3);
@@ -76,10 +76,11 @@ struct Peer {
     hints: Option<HintProgress>,
     /// The number of consecutive rounds without success or progress.
     fruitless_rounds: u32,
-    /// The [`RoundOutcome::fingerprint`] of the last round.
+    /// A hash of the differences that the last round found ([`RoundOutcome::fingerprint`]).
     fingerprint: u64,
+    /// What the last round has left for the next: where to continue, and which differences to ignore.
     pair_state: PairState,
-    /// The configuration when the current round began.
+    /// The schedule's `configuration` when the current round began.
     began_configuration: u64,
     sync_status: PeerSyncStatus,
 }
@@ -96,8 +97,9 @@ struct HintProgress {
 pub struct Schedule {
     this: NodeId,
     options: AntiEntropyOptions,
-    /// Identifies the layout and the N of all buckets, which determine the keys that a pair shares. The differences
-    /// that rounds ignore ([`PairState::explained`]) must be examined again when it changes.
+    /// Identifies the layout and the N of all buckets, which determine the keys that a pair shares. Rounds ignore the
+    /// differences that come only from unshared keys ([`PairState::explained`]), and must examine them again when it
+    /// changes.
     configuration: u64,
     peers: BTreeMap<NodeId, Peer>,
     /// How and when rows that this node had missed last arrived.
@@ -317,6 +319,7 @@ impl Peer {
         self.fruitless_rounds = if is_fruitless { self.fruitless_rounds.saturating_add(1) } else { 0 };
         self.fingerprint = outcome.fingerprint;
 
+        // The more roots the round has sent, the longer the next one must wait to stay within `ROOTS_PER_SECOND`.
         let pause_for_roots = Duration::from_secs(1) * outcome.roots as u32 / ROOTS_PER_SECOND;
         let pause = if has_progressed {
             Duration::ZERO

@@ -18,6 +18,10 @@
 //!
 //! A member that does not respond, a hint, a slow repair or a move ends the attempt for the affected partitions. That
 //! does no harm, because the rows simply stay until the next attempt.
+//!
+//! "Leader" and "round" are not meant as for registers: a *complete round* is an anti-entropy repair in which one
+//! replica fetches all that another has. An instance is *retired* once no member writes under it, and objects then need
+//! not remember it. The versions of registers belong to no instance, but to the special actor `ActorId::REGISTER`.
 
 mod standing;
 
@@ -49,7 +53,7 @@ pub enum Delay {
     Round,
     /// The member has a new storage instance, because it has restarted or one of its writes has failed.
     Restarted,
-    /// The member did not join what the replicas had agreed on.
+    /// The member did not add what the replicas had agreed on to its stable contexts.
     NotJoined,
 }
 
@@ -105,6 +109,7 @@ enum AttemptStage {
 /// The state machine of one attempt.
 #[derive(Debug)]
 pub struct Stability {
+    /// The topology's epoch, and the `replication` number given to `new`. Every member must report the same.
     configuration: Configuration,
     /// All members, except those that were declared lost.
     members: Vec<NodeId>,
@@ -120,7 +125,9 @@ pub struct Stability {
 
 impl Stability {
     /// Creates an attempt for the partitions of which this node is the first replica. Partitions that are moving or
-    /// have a lost replica are left out. Returns `None` if none remain, and during a resize.
+    /// have a lost replica are left out. Returns `None` if none remain, and during a resize. A resize is a change of a
+    /// bucket's N. `n_max` is the largest N of any bucket, and `replication` is a number that changes with the N of any
+    /// bucket.
     pub fn new(view: &View, n_max: ReplicationFactor, replication: u64) -> Option<Self> {
         let topology = view.topology();
         if topology.is_resizing() {
@@ -135,6 +142,7 @@ impl Stability {
             let placement = view.placement_of(partition, n_max);
             let replicas = placement.read_set();
 
+            // A partition is in the phase `Old` until it begins to move.
             let is_at_rest = placement.phase == Phase::Old && replicas.iter().all(|replica| members.contains(replica));
             let is_leader = replicas.first() == Some(&view.this());
             if is_at_rest && is_leader {
@@ -353,6 +361,7 @@ impl Stability {
                 continue;
             }
 
+            // The instance under which the member writes as a replica. It refuses to join if that has changed.
             let instance = standing.instances[0];
             questions.push((member, Question::JoinStable { contexts, configuration: self.configuration, instance }));
         }
@@ -380,6 +389,7 @@ impl Stability {
                     Some(&used) => seen.min(used),
                     None => seen,
                 };
+                // Cover all of the actor's counters up to this one.
                 stable.seen.insert_range(0, Dot { actor, counter });
 
                 let is_retired = actor != ActorId::REGISTER && !writing.contains_key(&actor);

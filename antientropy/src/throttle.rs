@@ -8,6 +8,9 @@
 //!
 //! Dynamo's admission controller uses the same kind of feedback (section 6.5 of the paper). The reasons for the details
 //! are in `docs/decisions/0046-the-pace-of-a-join.md`.
+//!
+//! A *transfer*, which moves a partition's rows to a new replica, has rules of its own. The operator sets its target,
+//! it begins with a pause if there are clients, and the usual p99 hardly rises while it lasts.
 
 use std::time::Duration;
 
@@ -153,6 +156,7 @@ impl Throttle {
 
     /// The factor by which a window changes the usual p99. Latency that background work causes must not become usual.
     fn usual_factor(&self, p99: Duration, usual: Duration, is_above_target: bool) -> f64 {
+        // A geometric moving average: a p99 of twice the usual one gives the factor 2^(1/8), which is about 1.09.
         let towards_p99 = ratio(p99, usual).powf(WEIGHT);
         let is_crawling = self.pause >= PAUSE_LONG;
 
@@ -208,6 +212,8 @@ fn p99(bounds: &[Duration], counts: &[u64]) -> Option<Duration> {
     // The logarithm needs a number above zero.
     let above_upper = slower_than(class).max(one_percent / 10.0);
 
+    // On a log scale, how far the number of slower requests must fall to reach 1%, relative to its fall over the whole
+    // class. This is 0 at the lower bound, and 1 at the upper one.
     let position_in_class = (above_lower / one_percent).ln() / (above_lower / above_upper).ln();
     let factor = upper_bound.div_duration_f64(lower_bound).powf(position_in_class);
     Some(lower_bound.mul_f64(factor))

@@ -9,7 +9,8 @@
 //!   because the remaining replicas have copied them (`transfer/shedding.rs`).
 //!
 //! The server passes each installed topology to [`Transfers::update`], and asks [`Transfers::next`] what to do. An
-//! [`Exchange`] moves the rows of one partition between two nodes.
+//! [`Exchange`] moves the rows of one partition between two nodes. A node has *installed* a topology once its store
+//! refuses operations that were planned for older ones.
 //!
 //! # Leftovers
 //! A receiver may still have rows from an earlier time as a replica. These *leftovers* have missed deletes, so it
@@ -24,6 +25,11 @@
 //!   that it has acknowledged since.
 //! - Sources and replicas keep no state.
 //! - An interrupted removal leaves some rows. They are found, compared and removed like any others.
+//!
+//! # Skipped sources
+//! A copy may *skip* unreachable sources in a region that comes later in the replica list, because buckets with a small
+//! N have no replicas there. The receiver then *distrusts* the partition: its reads do not count until a refill has
+//! fetched the rest.
 
 mod copies;
 mod copying;
@@ -85,6 +91,7 @@ pub struct Transfers {
     /// The partitions that this node no longer owns, and of which it still has rows.
     leaving: BTreeMap<PartitionId, Leftover>,
     /// Whether `leaving` is complete. It is not, for example, while Merkle trees are still being built after a start.
+    /// Here and in `find_leftovers`, a leftover is any partition in `leaving`.
     leftovers_are_known: bool,
     /// Whether `leaving` should wait, because other nodes are copying from this one.
     serves_first: bool,
@@ -92,11 +99,15 @@ pub struct Transfers {
     postponed_until: Option<Duration>,
     /// The partitions whose rows are being removed.
     removing: BTreeSet<PartitionId>,
+    /// The leftovers that must be removed before the next topology, `preparation.epoch`, is installed.
     preparation: Preparation,
+    /// How much has been copied so far, for the estimates that operators see.
     arrived: Arrived,
     shedding: Shedding,
+    /// The measured round trip to each member that is far away.
     distances: Distances,
-    /// The smallest N of the buckets that were never resized, as of the last topology that was prepared.
+    /// The smallest N of the buckets that were never resized, as of the last topology that was prepared. A resize is a
+    /// change of a bucket's N.
     n_min: Option<ReplicationFactor>,
 }
 
@@ -156,6 +167,7 @@ impl Transfers {
     /// Returns what to do next. `None` means to wait until something has ended, or until the next
     /// [`update`](Self::update).
     pub fn next(&mut self, now: Duration) -> Option<Step> {
+        // In order of priority: remove leftovers that hold up a topology, distrust, copy, leave and shed.
         self.next_preparation()
             .or_else(|| self.next_distrust())
             .or_else(|| self.next_copy())

@@ -3,6 +3,10 @@
 //! The command line collects the [`Sources`] and calls [`Sources::load`]. Loading starts with the default of every
 //! setting, in a flat map from paths to JSON values, and overwrites one value at a time while recording where it was
 //! set. An error does not stop the loading, so that all errors can be reported together (F2).
+//!
+//! A *path* is a setting's name with its section, such as `storage.cache_bytes`. Some defaults depend on the node's
+//! memory, and form a layer of their own below the file. A variable or a flag is an untyped text, so each value that it
+//! could mean (a string, a boolean, a number) is a *candidate*, and the first one that the setting accepts is taken.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -119,6 +123,7 @@ impl Sources {
         }
 
         if let Some(path) = &self.file {
+            // `typed_path` removes a stray line ending from the file's name.
             match path.to_str() {
                 Some(text) => layers.add_file(Path::new(spelling::typed_path(text))),
                 None => layers.add_file(path),
@@ -296,6 +301,7 @@ impl Layers {
             return Err(ConfigErrors(self.errors));
         }
 
+        // Warn about timeouts that are valid, but weaken a guarantee.
         self.notices.extend(crate::timing::notices(&settings));
         Ok(Loaded { settings, notices: self.notices, origins: self.origins })
     }

@@ -2,6 +2,9 @@
 //!
 //! [`memory_bytes`] finds out how much that is. [`Settings::sized_for`] derives defaults from it while the settings are
 //! loaded, and [`Settings::check_memory`] refuses settings that would leave too little memory for requests.
+//!
+//! In `Settings`, the field `engine` is the section `storage`, and `store` is the section `disk`. The *block cache*
+//! (`cache_bytes`) holds parts of the engine's tables, and `recent_bytes` is the size of the cache of recent values.
 
 use rondo_platform::MemoryLimits;
 

@@ -1,7 +1,8 @@
 //! The cluster secret, with which nodes prove to each other that they belong to the cluster, and its file.
 //!
 //! The file normally has one secret. While the secret is being [rotated](ClusterSecret::rotate), a line that begins
-//! with `next` or `previous` adds a second one. A node always proves the first secret, and accepts both.
+//! with `next` or `previous` adds a second one. A node always proves the first secret, and accepts both. To *prove* a
+//! secret is to show another node that this one knows it.
 //!
 //! An editor on Windows may add a byte order mark or CRLF line endings to one node's copy of the file, and the nodes
 //! must still accept each other. So each secret also has a *normalised* form without those additions.

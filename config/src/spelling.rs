@@ -36,6 +36,7 @@ impl Quantity {
 /// Returns the values that a text could mean for the setting `key`, in the order in which to try them: a string, a
 /// keyword such as `json`, a boolean and a number.
 pub(crate) fn candidate_values(key: &str, text: &str) -> Vec<Value> {
+    // `word` normalises the spelling of a keyword, so that `JSON` matches `json`.
     let mut candidates = vec![as_string(key, text).into(), word(text).into()];
     if let Some(flag) = boolean(text) {
         candidates.push(Value::from(flag));

@@ -10,6 +10,7 @@ use crate::Settings;
 pub(crate) fn notices(settings: &Settings) -> Vec<String> {
     let mut notices = Vec::new();
 
+    // Reaping assumes that no request is still under way after one reap interval.
     let reap_ms = settings.anti_entropy.reap_interval_ms;
     if u64::from(reap_ms) < settings.limits.timeout_max_ms {
         notices.push(format!(
@@ -18,6 +19,8 @@ pub(crate) fn notices(settings: &Settings) -> Vec<String> {
         ));
     }
 
+    // A forwarded write waits `forward_ms` for one replica, and is then sent to another one too. A client is assumed to
+    // wait for at least `CLIENT_PATIENCE_MIN` before it gives up without closing its connection.
     let forward_ms = settings.coordinator.forward_patience_ms;
     let client_ms = CLIENT_PATIENCE_MIN.as_millis();
     if u128::from(forward_ms) > client_ms {

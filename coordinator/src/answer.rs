@@ -3,6 +3,9 @@
 //! The HTTP server turns them into responses. Besides a causal context, a client's context token can carry *citations*:
 //! the receipts of recent requests on the key. They come back with the client's next write, so that replicas which
 //! missed those requests still recognise their retries (docs/internals/retries.md).
+//!
+//! A *vote* is a reply that counts towards R. The client's *token* is the value of `Rondo-Context`, not an access
+//! token.
 
 use std::time::Duration;
 
@@ -49,7 +52,8 @@ pub struct WriteAnswer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadAnswer {
     /// The merge of the copies of all replicas that voted. If the key was never written, it has no siblings and an
-    /// empty context. It still contains tombstones and expired versions, which `shown` filters out later (C5).
+    /// empty context. It still contains tombstones and expired versions, which are filtered out only when it is shown
+    /// to the client (C5).
     ///
     /// It is boxed because the answer passes through many functions, each of which would copy it.
     pub object: Box<Object>,
@@ -89,6 +93,7 @@ impl ReadAnswer {
     /// `seen` is the context that came with the request, and stays covered. After this call the object may only be
     /// shown to the client, and must not be stored or merged.
     pub fn withhold_expired(&mut self, now_us: u64, seen: Option<&CausalContext>) {
+        // The object of a linearizable key is left as it is too.
         if self.has_majority() || self.object.register().is_some() {
             return;
         }
@@ -96,6 +101,7 @@ impl ReadAnswer {
         let mut context = std::mem::take(&mut self.object.context);
         let expired = self.object.siblings.iter().filter(|version| version.has_expired(now_us));
         for version in expired {
+            // Take the version and its duplicates out of the context, then restore what the client had seen before.
             self.object.withhold(version.dot, &mut context);
             if let Some(seen) = seen {
                 context.join(seen);
@@ -196,7 +202,8 @@ pub enum Failure {
     Document(DocumentError),
     /// Too few replicas have finished the index that a listing searches (503). The slowest one has built this percentage.
     IndexBuilding(u8),
-    /// Too few replicas remember which keys have moved within the index since the query began (503).
+    /// Too few replicas remember which keys have moved within the index since the query began (503). A key moves when a
+    /// write changes its indexed fields.
     QueryTooOld,
     /// The coordinator's disk is nearly full (507). Nothing was written.
     LowDisk,
@@ -221,6 +228,7 @@ impl Failure {
     }
 }
 
+// A `Quorum` counts the acknowledgements or votes of one request against the number that it needs.
 impl Quorum {
     /// Returns the failure of a request that cannot reach this quorum.
     pub(crate) fn unavailable(&self, outcome: Outcome) -> Failure {

@@ -6,6 +6,13 @@
 //!
 //! To add a property, give [`Bucket`] a field. The compiler then asks for its default, its place in the JSON
 //! (`bucket/json.rs`), and its row in the table in `bucket/properties.rs`.
+//!
+//! A bucket's *kind* follows from `mode` and `conflict`: siblings, last writer wins, documents or linearizable. Some
+//! properties exist only in some kinds. A *level* is a value of R or W.
+//!
+//! The catalogue also keeps a `BucketState`, which clients do not see. Much of it concerns two ways to change a bucket
+//! that holds data. A *resize* changes N by moving replicas. A *conversion* (`rondo bucket convert`) writes all keys
+//! anew, to change the kind or a linearizable bucket's N, and *closes* the bucket to clients for some of that time.
 
 mod indexes;
 mod json;
@@ -142,8 +149,9 @@ pub struct BucketState {
     /// Where the bucket's change feed begins.
     #[serde(rename = "kept_since", skip_serializing_if = "Option::is_none")]
     pub feed_start: Option<FeedStart>,
-    /// The last [loss](rondo_ring::Topology::last_loss) that does not close the bucket: an operator has accepted it, or the
-    /// bucket became linearizable after it.
+    /// The last [loss](rondo_ring::Topology::last_loss) that does not close the bucket: an operator has accepted it, or
+    /// the bucket became linearizable after it. A loss is a recovery that has given up a majority of the replicas of
+    /// some keys. Losses are numbered in order.
     #[serde(skip_serializing_if = "is_zero")]
     pub accepted_loss: u16,
     /// The conversion that is under way.
@@ -252,7 +260,8 @@ impl Bucket {
             }
         }
 
-        // The remaining rules involve several properties, so they apply once all fields are set.
+        // The remaining rules involve several properties, so they apply once all fields are set. First, an R or W of
+        // `strong` becomes a level that overlaps the other one.
         bucket.resolve_strong(fields);
         bucket.check_levels(fields, &mut errors);
 
@@ -261,6 +270,7 @@ impl Bucket {
             bucket.durability = Durability::Fsync;
         }
 
+        // A property that only other kinds of bucket have is refused if the client sets it, and otherwise reset.
         errors.extend(bucket.refuse_other_kinds(fields));
         bucket.reset_other_kinds();
 
@@ -332,6 +342,7 @@ impl Bucket {
     ///
     /// This is a majority of all replicas, or a majority in the client's site if the bucket's requests need no other site.
     pub fn follower_quorum(&self) -> ConsistencyLevel {
+        // `at_least_quorum` raises R to at least a majority, for a read that must see the writes made with this W.
         match self.r.at_least_quorum(self.n, self.w) {
             ConsistencyLevel::LocalQuorum if !self.is_linearizable() => ConsistencyLevel::LocalQuorum,
             _ => ConsistencyLevel::Quorum,

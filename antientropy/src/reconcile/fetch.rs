@@ -3,6 +3,14 @@
 //! The request carries a summary of each local object, so the other node returns only objects with something new (A5).
 //! The round merges them. If a row still differs afterwards, the other node must lack some of it, so the row is queued
 //! to be sent there.
+//!
+//! This file is part of `Reconciliation`, which works through the queues `to_fetch` and `to_send`; `advance` picks its
+//! next action. A queued row `is_held` if this node has an object in it too. Fetched rows are also shown to `overdue`,
+//! which notes their age for the cluster status, and to `overlap`, which detects another round moving the same rows.
+//!
+//! A *complete* round, such as a refill's, also has the other node's stable contexts in `stable`. If such a context
+//! covers a local version that the other node's object lacks, that version was replaced there. `cover_replaced` then
+//! returns that object with the version added to its context, so that merging it removes the version here.
 
 use std::collections::BTreeSet;
 
@@ -34,6 +42,7 @@ impl Reconciliation {
     }
 
     fn value_request(&self, differing: &DifferingRow, pair: &Pair<'_>) -> ValueRequest {
+        // Tried with an empty object, this finds out whether the stable context covers any local version.
         let summary = match self.cover_replaced(&differing.row, Object::default(), pair) {
             Ok(None) => summary_of(pair, differing),
             // The other node may have seen a local version replaced. Only its object can tell, and an empty summary
@@ -79,8 +88,9 @@ impl Reconciliation {
             }
         }
 
-        // A row can differ merely because the other node has already dropped retired storage instances from its
-        // context. Merging the local object with itself drops them here too.
+        // A row can differ merely because the other node has already dropped from its context the *retired* storage
+        // instances, which no longer write (the stable context's `gone`). Merging the local object with itself drops
+        // them here too.
         for differing in &asked {
             if differing.is_held
                 && let Some(envelope) = envelope_with_retired_instances(pair, &differing.row)

@@ -2,7 +2,7 @@
 //!
 //! A node that lacks such rows is behind, which the cluster status reports (`backlog.rs`). The round shows each page
 //! that it fetches or sends to [`Overdue`], and uses the counts to estimate how many keys each of the two nodes still
-//! lacks.
+//! lacks. A round is one comparison and repair between two nodes, and a page is the rows in one of its messages.
 
 use std::time::Duration;
 
@@ -34,7 +34,8 @@ impl Overdue {
         self.there += self.count(rows, now_us);
     }
 
-    /// The number of overdue rows in a page. All of its rows count if any sampled row is overdue.
+    /// The number of overdue rows in a page. All of its rows count if any sampled row is overdue. Each row is a key and
+    /// an envelope. This also updates `oldest`.
     fn count(&mut self, rows: &[(Bytes, Bytes)], now_us: u64) -> u64 {
         let ages = rows.iter().take(SAMPLE_ROWS).filter_map(|(_, envelope)| age_of(envelope, now_us));
         let oldest = ages.max().unwrap_or_default();

@@ -2,14 +2,15 @@
 //!
 //! 1. C has missed many writes, and returns behind a slow link.
 //! 2. A and B each list what C lacks. They find the same rows, and send them in the same order.
-//! 3. Every row crosses the link twice, or more often if complete rounds run as well.
+//! 3. Every row crosses the link twice, or more often if other rounds run as well.
 //!
 //! Of two copies of a page, the second changes nothing on the receiver. The round that moved the second copy therefore
 //! *yields*: it waits, lists its rows again, and leaves out those that have arrived meanwhile. It keeps yielding for as
 //! long as rows keep arriving. The other round notices nothing. So no lock is needed, and if the other round fails, the
 //! yielding round takes over after one pause.
 //!
-//! Each round reports its pages to an [`Overlap`], and checks [`Overlap::pause`] before it moves the next one.
+//! Each round reports its pages to an [`Overlap`], and checks [`Overlap::pause`] before it moves the next one. A
+//! *round* is one comparison and repair between two nodes, and a *page* is the rows in one of its messages.
 
 use std::time::Duration;
 
@@ -47,6 +48,7 @@ impl Overlap {
 
     /// Notes the rows of the page, once they are known.
     pub(super) fn on_page_rows(&mut self, rows: &[(Bytes, Bytes)]) {
+        // This only counts the rows for the simulator.
         for _ in rows {
             reached("rows moved by exchanges");
         }

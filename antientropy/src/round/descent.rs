@@ -1,11 +1,21 @@
 //! The middle of a round: finds the Merkle leaves that differ between the two nodes, and confirms that they do.
 //!
 //! The descent asks the other node for the digests a few levels below each tree node that differs, until it reaches the
-//! leaves. The *frontier* is the queue of the groups of tree nodes that are still to be asked for.
+//! leaves. The *frontier* is the queue of the groups of tree nodes that are still to be asked for. A `Group` names some
+//! nodes at `depth` in one partition's tree, and asks for the digests `below` levels under them.
 //!
 //! A write that has reached only one of the two nodes so far also makes a leaf differ, but needs no repair (A4). So an
 //! ordinary round pauses, and compares the leaves again by their *difference*, the XOR of the two digests. A leaf with
 //! the same difference as before is repaired. A leaf with another difference is checked again after a further pause.
+//!
+//! The methods here fill these fields of `Round`:
+//! - `leaves`: the leaves that differ, and await a check. They lie at the depth `height`.
+//! - `changing`: those whose difference the current check has found changed.
+//! - `persistent`: those whose difference has lasted. `repair_persistent` begins their repair.
+//! - `partial`: the partitions that were not compared down to every leaf.
+//!
+//! A *complete* round must fetch all that the other node had, and a *push* must deliver all that this node had. They
+//! make no checks: `repair_all` repairs every leaf that differs, and the whole of each partition in `partial`.
 
 use std::collections::VecDeque;
 
@@ -37,6 +47,7 @@ impl Round {
             self.partial.extend(frontier.drain(..).map(|group| group.partition));
         }
 
+        // Take as many groups as fit in one question.
         let asked = take_groups(&mut frontier);
         if asked.is_empty() {
             return self.wait_or_repair(pair);
@@ -169,6 +180,7 @@ impl Round {
         for (group, differing) in self.compare_digests(asked, theirs, pair) {
             for node in differing {
                 let leaf = node.into_leaf(group.partition);
+                // A leaf includes its difference, so the search succeeds only if that is unchanged.
                 let has_same_difference = self.leaves.binary_search(&leaf).is_ok();
 
                 if has_same_difference {

@@ -2,6 +2,10 @@
 //!
 //! A round asks for digests in [`Group`]s, and compares them with its own. It notes the XOR of two unequal digests as
 //! their *difference*. In the end, it joins the leaves that differ into [`Span`]s, whose rows are then repaired.
+//!
+//! A group names some nodes of one tree level, and asks for the 2^`below` digests that lie `below` levels under each.
+//! For example, node 3 with `below` = 2 stands for the digests 12 to 15 of the lower level. A span is a run of adjacent
+//! leaves.
 
 use std::collections::VecDeque;
 

@@ -2,6 +2,10 @@
 //!
 //! A round ends by returning a [`RoundOutcome`]. The schedule uses it to decide when the two nodes compare again, and
 //! passes the [`PairState`] in it to their next round.
+//!
+//! A round compares the Merkle roots of the partitions that two nodes share, and descends to the leaves that differ. It
+//! checks those again after a pause, and repairs the ones whose difference has *lasted*, which rules out writes in
+//! flight.
 
 use std::collections::BTreeMap;
 

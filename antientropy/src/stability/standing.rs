@@ -14,9 +14,9 @@ use crate::compare::{Configuration, Pair};
 /// What a member reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
-    /// The configuration that the member follows.
+    /// The epoch of the member's topology, and a number that changes with the N of any bucket.
     pub configuration: Configuration,
-    /// The storage instances under which the member writes.
+    /// The storage instances under which the member writes: as a replica, and as a fallback.
     pub instances: [ActorId; 2],
     /// A counter that no dot of these instances had exceeded when the question arrived.
     pub used: u64,
@@ -40,7 +40,8 @@ impl Standing {
 ///
 /// `counters` is what [`Stability::counters_used`](rondo_storage::store::Stability::counters_used) returned before the
 /// caller waited for all earlier writes. `slow_repairs` are the nodes with which this member has been exchanging one
-/// page for a long time.
+/// page for a long time. `pair` has this node's store and view. The two parts of `counters` become the fields
+/// `instances` and `used`.
 pub fn standing(
     pair: &Pair<'_>,
     partitions: &[PartitionId],
@@ -49,7 +50,8 @@ pub fn standing(
     slow_repairs: &[NodeId],
 ) -> Standing {
     let has_hint = |partition| pair.store.hints().oldest(Some(partition)).is_some();
-    // The agreement runs a round between every two replicas, and each would send the same rows as the slow repair.
+    // The agreement runs an anti-entropy round between every two replicas, and each would send the same rows as the
+    // slow repair. So a partition is held up if the other node of such a repair is among its replicas.
     let is_in_slow_repair = |partition| slow_repairs.iter().any(|node| pair.is_in_table(*node, partition));
     let hinted =
         partitions.iter().copied().filter(|&partition| has_hint(partition) || is_in_slow_repair(partition)).collect();
@@ -72,7 +74,9 @@ fn counters_seen(pair: &Pair<'_>, partition: PartitionId) -> Option<Vec<(ActorId
     }
     let mut counters = pair.store.stability().counters_seen(partition)?;
 
-    // Registers must be sealed before they are reaped, and older cluster versions cannot seal them.
+    // Before registers are reaped, they must be sealed, so that no new version gets a counter that the stable context
+    // covers. Sealing begins with the cluster version `UPGRADES` (7). Until then, the counter of the registers, which
+    // all write as the actor `REGISTER`, is left out.
     if pair.view.cluster_version() < ClusterVersion::UPGRADES {
         counters.retain(|(actor, _)| *actor != ActorId::REGISTER);
     }

@@ -7,6 +7,12 @@
 //!
 //! A copy may skip unreachable sources in a region that comes later in the replica list. This node then *distrusts* the
 //! partition, so that its reads do not count until a refill has fetched the rest (A8).
+//!
+//! A partition that moves is copied in the phase `Filling`, which follows `Old`. The topology's `handovers` then name
+//! each new replica (a *receiver*) with its sources; they are unrelated to the handover of a drained node. `Transfers`
+//! has a `Receiving` for each current copy in `receiving`, and counts the partitions that are still to come in
+//! `waiting`. `arrived` sums up what was copied, for operators. A source is *far* if its round trip is long, which
+//! gives it an entry in `distances`.
 
 use std::time::Duration;
 
@@ -29,6 +35,7 @@ impl Transfers {
     pub(super) fn plan_copies(&mut self, topology: &Topology) {
         let earlier_copies = std::mem::take(&mut self.receiving);
 
+        // There is a next layout only while partitions move.
         if topology.next().is_some() {
             for partition in partitions(topology) {
                 if let Some(receiving) = self.plan_copy(topology, partition) {
@@ -71,6 +78,8 @@ impl Transfers {
             return false;
         }
 
+        // This node receives the partition if it is a replica only in the layout after all moves (`goal`), or if a
+        // change of a bucket's N (a resize) has yet to reach the partition and makes it a receiver.
         let is_among = |replicas: &[NodeId]| replicas.contains(&self.this);
         if is_among(topology.goal().replicas(partition)) && !is_among(topology.current().replicas(partition)) {
             return true;
@@ -199,6 +208,7 @@ impl Transfers {
 
         let mut copied = Vec::new();
         for (&partition, receiving) in &self.receiving {
+            // The greatest N of the buckets whose reads count in this partition; 0 if none do.
             let n_trusted = if untrusted.contains(&partition) {
                 partly_trusted.get(&partition).copied().unwrap_or(0)
             } else {

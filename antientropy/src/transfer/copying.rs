@@ -10,6 +10,11 @@
 //! 4. The **rows** in those ranges, page by page.
 //!
 //! Finally, the receiver syncs everything to disk. Only then is the copy from this source complete (A8).
+//!
+//! The server carries out the returned `Action`. `Move` sends a question and merges a page of rows at the same time,
+//! and `Event::Moved` reports both results. `Sync` puts the merged rows on disk. An `Obstacle` says why a step has
+//! failed. The `Pair` has this node's store and view, and the source as its `peer`. A source is *far* if its round trip
+//! is long.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, PartitionId};
@@ -54,7 +59,8 @@ pub(super) struct Copying {
 #[derive(Debug)]
 struct QueuedPromises {
     rounds: Vec<Round>,
-    /// The store's generation at the time. If it has changed since, the write may have been lost.
+    /// The store's generation at the time: a number that changes whenever a write fails, unrelated to a bucket's
+    /// generation. If it has changed since, the write may have been lost.
     generation: u64,
 }
 
@@ -107,7 +113,8 @@ impl Copying {
             return Ok(Action::Sync);
         }
 
-        // After the last source, this node has everything that the sources' stable contexts cover.
+        // After the last source, this node has everything that the sources' stable contexts cover. So those contexts
+        // can come into force here.
         if self.is_last {
             pair.store.stability().accept_copies(&[self.partition]);
         }
@@ -184,6 +191,7 @@ impl Copying {
                 self.has_promises = true;
             }
             Answer::StableContexts(contexts) if !self.has_stable_context && contexts.len() == 1 => {
+                // From now on, the store's ordinary merges refuse objects that have no write beyond this context.
                 pair.store.stability().expect_copy(self.partition, &contexts[0]);
                 self.has_stable_context = true;
 
@@ -216,6 +224,7 @@ impl Copying {
         self.compares_roots = has_rows;
 
         if !has_rows {
+            // Without the source's leaves to compare, the pass covers the whole partition.
             self.remaining = Some(Pass::new(pair.store, self.partition, None));
         }
     }

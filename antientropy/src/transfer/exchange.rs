@@ -6,6 +6,9 @@
 //!
 //! This file has what both kinds share. They end as soon as the topology no longer calls for them. After a failure, a
 //! copy waits and retries, whereas leaving ends and is scheduled again later.
+//!
+//! A *source* is an old replica from which this node copies. A partition moves in *phases*, each of which begins with a
+//! new topology. The `Pair` has this node's store and view, and the other node as its `peer`.
 
 use std::time::Duration;
 
@@ -52,7 +55,8 @@ pub enum Action {
         /// The question. It waits for its turn if the throttle of either node demands a pause.
         question: Option<Question>,
         /// Row keys and envelopes, to be merged with interval durability
-        /// ([`Store::merge_copy`](rondo_storage::store::Store::merge_copy)).
+        /// ([`Store::merge_copy`](rondo_storage::store::Store::merge_copy)). They are certain to be on disk only after
+        /// `Sync`.
         rows: Vec<(Bytes, Bytes)>,
     },
     /// Make sure that all merged rows are on disk. [`Event::Synced`] follows.
@@ -90,6 +94,7 @@ pub struct Exchange {
     pub(super) since: Epoch,
     purpose: Purpose,
     pub(super) status: ExchangeStatus,
+    /// Why the last step has failed, if it has. It is shown to operators.
     pub(super) obstacle: Option<Obstacle>,
     /// The share that is done, from 0 to 1.
     pub(super) share: f64,
@@ -193,6 +198,7 @@ impl Exchange {
         if placement.since != self.since {
             return false;
         }
+        // A `Handover` names a new replica and its sources. It is unrelated to the handover of a drained node.
         let is_from_peer = |handover: Handover| handover.receiver == this && handover.sources.contains(&self.peer);
         pair.view.topology().handovers(self.partition).into_iter().any(is_from_peer)
     }

@@ -5,6 +5,9 @@
 //! 1. It asks the replica for its Merkle leaves, to find the ranges of rows that differ.
 //! 2. It *offers* a page of the rows in those ranges as summaries, and the replica says which of them it lacks.
 //! 3. It sends those rows, and continues with the next page once the replica has stored them.
+//!
+//! Each `Action::Move` sends one question, and `Event::Moved` brings its answer. An `Obstacle` says why the attempt has
+//! failed. The `Pair` has this node's store and view, and the replica as its `peer`.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, PartitionId};
@@ -80,6 +83,7 @@ impl Leaving {
             && !remaining.is_over()
         {
             let (spans, after) = remaining.next_page();
+            // Read one page of ordinary size. A span is a run of adjacent leaves.
             let read = pass::read(pair.store, &spans, after, 1, |row| is_row_of(pair, self.partition, row));
 
             // Damaged rows are skipped. They are of no use to the replica, and nothing repairs them here.

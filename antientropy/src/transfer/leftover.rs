@@ -1,7 +1,8 @@
 //! Tracks a *leftover*: a partition that this node no longer owns, but of which it still has rows.
 //!
 //! The rows may be removed only after a replica has everything in them (A9). [`Leftover`] chooses the replica for the
-//! next exchange, and notes when enough replicas have the rows. `Transfers` then has them removed.
+//! next exchange, and notes when enough replicas have the rows. `Transfers` then has them removed. An *exchange* offers
+//! the rows to one replica, and sends those that it lacks.
 //!
 //! Usually one replica is enough, because the replicas have copied the partition. The exception is a node that the
 //! cluster has *forgotten*: it joined only in a branch of the topology that was later discarded (G26). No replica has
@@ -63,6 +64,7 @@ impl Leftover {
         let topology = view.topology();
         let is_down = |replica: &NodeId| view.liveness(*replica) == Liveness::Down;
 
+        // A stranger is neither a member nor a recent former member. The read set is the replicas that reads ask.
         self.needs_all = topology.is_stranger(view.this());
         self.replicas = placement.read_set().to_vec();
 

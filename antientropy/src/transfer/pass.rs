@@ -28,7 +28,7 @@ pub(super) struct Pass {
 
 impl Pass {
     /// Begins a pass through the leaves that differ from those of the other node, or through all leaves if one of the
-    /// two trees cannot be compared.
+    /// two trees cannot be compared. `theirs` has the other node's leaf digests, 8 bytes each.
     pub(super) fn new(store: &Store, partition: PartitionId, theirs: Option<&Bytes>) -> Self {
         let spans = match (store.merkle().leaves(partition), theirs) {
             (Some(ours), Some(theirs)) if theirs.len() == size_of_val(&ours[..]) => differing(partition, &ours, theirs),
@@ -55,7 +55,8 @@ impl Pass {
         (self.spans.iter().take(SPANS_MAX).copied().collect(), self.after.clone())
     }
 
-    /// Moves the cursor past a page. Returns false, and changes nothing, if the page does not fit this pass.
+    /// Moves the cursor past a page. Returns false, and changes nothing, if the page does not fit this pass. The page
+    /// says how many `spans` it has finished, and `after` which row the next span continues.
     pub(super) fn advance(&mut self, page: &RowPage) -> bool {
         let finished_spans = page.spans as usize;
         let has_progressed = finished_spans > 0 || page.after > self.after;

@@ -9,6 +9,11 @@
 //! 3. Its copy passes the write's key before the write has reached the source, so the copy does not restore it.
 //!
 //! The server therefore asks [`Transfers::may_install`] before it installs any topology.
+//!
+//! To *prepare* for a topology is to remove the leftovers for it. `Transfers` keeps the last epoch for which that is
+//! done in `prepared`, the partitions whose removal is running in `removing`, and those that it no longer owns and
+//! means to remove in `leaving`. A bucket is stored on the first N nodes of a partition's replica list, so a replica
+//! can also receive just some further buckets, for example in a *resize*, which changes a bucket's N.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -92,7 +97,8 @@ impl Transfers {
         partition: PartitionId,
         n_min: ReplicationFactor,
     ) -> Option<RemovalScope> {
-        // This node has already prepared for the partition's current phase, and may have acknowledged writes since.
+        // `since` is the epoch in which the current phase of the partition's move began. If this node has already
+        // prepared for that epoch, it may have acknowledged writes in the meantime.
         if topology.placement(partition, topology.n()).since <= self.prepared {
             return None;
         }
@@ -100,6 +106,7 @@ impl Transfers {
             return None;
         }
 
+        // `place_of` is this node's position in the replica list. The foreign buckets are those that it does not own.
         let is_replica = topology.place_of(partition, self.this).is_some();
         if is_replica {
             topology.foreign_buckets(partition, self.this, n_min).map(RemovalScope::Buckets)

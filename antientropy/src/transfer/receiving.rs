@@ -1,11 +1,13 @@
 //! Tracks the copy of one partition to this node, over all of its sources.
 //!
 //! A *source* is an old replica whose rows this node needs. Usually there is one. If this node replaces a lost member,
-//! or the number of replicas changes, there are several, and `Transfers` runs one exchange with each in turn.
+//! or the number of replicas changes, there are several, and `Transfers` runs one exchange with each in turn. An
+//! *exchange* copies what this node lacks from one source.
 //!
 //! *Later sources* are in a region that comes after this node's region in the replica list, so buckets with a small N
 //! do not need them. If one is unreachable, the copy skips them, and the partition is distrusted until a refill has
-//! asked them. Only the buckets with replicas in that region then have to wait (T11).
+//! asked them. Only the buckets with replicas in that region then have to wait (T11). *Distrusted* means that this
+//! node's reads of the partition do not count.
 
 use rondo_ring::topology::LaterSources;
 use rondo_ring::{Epoch, Liveness, NodeId, PartitionId, View};
@@ -33,6 +35,7 @@ pub(super) struct Receiving {
     pub(super) bytes: u64,
     /// The part of `bytes` that is not merged yet.
     pub(super) unmerged_bytes: u64,
+    /// Why the current exchange makes no progress. `None` if it does.
     pub(super) obstacle: Option<Obstacle>,
     /// The later sources, if the copy can do without them. They are at the end of `sources`.
     later: Option<LaterSources>,
@@ -97,7 +100,8 @@ impl Receiving {
     pub(super) fn is_complete(&self, n_trusted: u8) -> bool {
         match (self.later_state, &self.later) {
             (LaterSourcesState::Included, _) => self.source().is_none() && n_trusted == FULLY_TRUSTED,
-            // It is enough that the buckets which need no later source are trusted (A8).
+            // It is enough that the buckets which need no later source are trusted (A8). `n_without` is their greatest
+            // N.
             (LaterSourcesState::LeftToRefill, Some(later)) => n_trusted >= later.n_without.get(),
             _ => false,
         }

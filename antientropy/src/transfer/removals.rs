@@ -3,6 +3,11 @@
 //! If this node has rows of a partition of which it is not a replica, it *leaves* the partition: an [`Exchange`] lets a
 //! replica merge what it lacks, and only then are the rows removed (A9). If this node remains a replica, but not for
 //! all buckets, it *sheds* the other buckets without an exchange.
+//!
+//! A partition that is still to be left is a *leftover*. It is in the field `leaving`, where it goes through the stages
+//! `Due`, `Comparing` (its exchange is running) and `Compared`. It then moves to `removing` until its rows are gone.
+//! `preparation` describes a topology that is waiting to be installed, with the partitions that this node will own in
+//! it.
 
 use std::time::Duration;
 
@@ -76,6 +81,7 @@ impl Transfers {
             return Some(Step::Remove(partition));
         }
 
+        // `serves_first` is the latest result of `should_postpone_leaving`.
         if self.serves_first {
             let postponed_until = *self.postponed_until.get_or_insert(now + POSTPONE_MAX);
             if now < postponed_until {
@@ -113,7 +119,8 @@ impl Transfers {
         Some(Step::Shed(partition, buckets))
     }
 
-    /// The resize for which this node has shed all the rows that it no longer owns. It is reported to the voters.
+    /// The resize for which this node has shed all the rows that it no longer owns. It is reported to the voters. A
+    /// resize is a change of a bucket's N, and is identified by an epoch.
     pub fn shed(&self) -> Option<Epoch> {
         self.shedding.done()
     }
@@ -125,7 +132,7 @@ impl Transfers {
     }
 }
 
-/// Whether any receiver is copying from this node.
+/// Whether any new replica is copying from `node`. In the phase `Filling`, the `handovers` list who copies from whom.
 fn is_source(topology: &Topology, node: NodeId) -> bool {
     partitions(topology)
         .filter(|&partition| topology.placement(partition, topology.n()).phase == Phase::Filling)

@@ -106,10 +106,12 @@ impl Shedding {
                 self.due.waiting.insert(partition);
             }
 
+            // Whether the store has merged a row of a foreign bucket here since the last call.
             if store.stability().take_foreign_merge(partition) {
                 self.arrived_this_period.insert(partition);
             }
 
+            // `Old` is the phase before a move, and `New` the one after it.
             let is_at_rest = matches!(topology.placement(partition, topology.n()).phase, Phase::Old | Phase::New);
             if is_at_rest {
                 self.due.make_ready(partition, topology, this, n_min);

@@ -29,6 +29,7 @@ impl Settings {
         self.check_numbers(&mut invalid);
         self.check_lists(&mut invalid);
         self.check_addresses(&mut invalid);
+        // Checks that the TLS settings which need each other are given together (`certificates.rs`).
         self.check_certificates(&mut invalid);
         self.check_exposure(&mut invalid);
         self.check_traces(&mut invalid);
@@ -82,6 +83,7 @@ impl Settings {
             add_invalid(invalid, "bootstrap_expect", "must be from 1 to 64");
         }
 
+        // The founding version is the highest cluster version with which a new cluster begins.
         let lowest = ClusterVersion::LOWEST.0;
         let highest = ClusterVersion::HIGHEST.0;
         if !(lowest..=highest).contains(&self.upgrade.founding_version) {

@@ -35,7 +35,8 @@ pub(super) fn parse(value: &Value) -> Result<Indexes, String> {
 }
 
 fn parse_index(name: &str, fields: &Value) -> Result<IndexFields, String> {
-    // An index name follows the rules for the name of a bucket that is not grouped.
+    // An index name follows the rules for the name of a bucket that is not grouped. `applies_to` recognises the names
+    // of grouped buckets.
     if check_bucket(name).is_err() || KeyGroup::applies_to(name) {
         return Err("index names of 1 to 255 bytes from A-Z a-z 0-9 . _ -".into());
     }

@@ -2,6 +2,9 @@
 //!
 //! A bucket's *kind* follows from its properties `mode` and `conflict`. A *conversion* (`rondo bucket convert`) changes
 //! the kind of a bucket that holds data, by rewriting all its keys. This file computes the properties that result.
+//!
+//! Each `Property` is a row of the table in `properties.rs`, which says which kinds have it, and whether a conversion
+//! `Chooses` it (the operator can set it) or `Keeps` it. `fields` is always the JSON object that the client has sent.
 
 use rondo_storage::versions::Conflict;
 use serde_json::{Map, Value};

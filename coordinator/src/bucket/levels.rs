@@ -3,6 +3,10 @@
 //! Two cases depend on the bucket. The word `strong` stands for a level that makes reads overlap writes, which depends on
 //! the bucket's other level. And a linearizable bucket always uses a majority, so it accepts any level that a majority
 //! satisfies, and refuses the others.
+//!
+//! `local-quorum` is a majority of the replicas in the client's site, and `each-quorum` is a majority in every site.
+//! These two need no fixed number of replicas, so their `count` is `None`. `LevelUse` says whether a level is an R or a
+//! W.
 
 use std::str::FromStr;
 
@@ -87,6 +91,7 @@ impl Bucket {
         };
 
         if let Some(other_count) = other.count(self.n) {
+            // A majority overlaps any set of at least half the replicas. With N=4, that is 3 + 2 > 4.
             let overlaps_majority = 2 * other_count >= self.n.get();
             return if overlaps_majority { ConsistencyLevel::Quorum } else { ConsistencyLevel::All };
         }

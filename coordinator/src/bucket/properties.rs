@@ -7,6 +7,10 @@
 //! - `restore`: which value wins when a backup is restored to a bucket of another kind;
 //! - `conversion`: whether `rondo bucket convert` can set it;
 //! - `parse`: how its JSON value is parsed.
+//!
+//! The *kinds* are siblings, last writer wins (`Lww`), documents (`Merge`) and linearizable. A *conversion* rewrites a
+//! bucket's keys to change its kind. A cluster version is named after one feature that begins with it, but can bring
+//! others: `REGIONS` also brings `conditions`, `keep_changes` and `indexes`.
 
 use rondo_ring::{ClusterVersion, ReplicationFactor};
 use rondo_storage::engine::Durability;
