@@ -11,7 +11,8 @@ use rondo_ring::ReplicationFactor;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The word for [`RequestedLevel::Strong`](crate::RequestedLevel::Strong).
+/// A further word that a client may send. It means at least a majority, and enough for R + W > N. It is not a level of
+/// this file, because the node that the client asks resolves it first (`RequestedLevel::Strong`).
 pub(crate) const STRONG: &str = "strong";
 
 /// In the one-byte code of a level, this bit marks a word. The other bits are then its position in
@@ -107,7 +108,8 @@ impl ConsistencyLevel {
     /// Returns the level to use while a bucket is resized to `n`, when its sets of replicas differ in size.
     ///
     /// A fixed number is turned into `quorum` or `all`, which adapt to each set. If R + W > `n`, the resulting read and
-    /// write quorums overlap in a set of any size.
+    /// write quorums overlap in a set of any size. For example, with `n` = 3, R=2 and W=2 both become `quorum`. R=1
+    /// stays 1, and W=3 becomes `all`.
     #[must_use]
     pub fn for_any_n(self, n: ReplicationFactor) -> Self {
         let count = match self {

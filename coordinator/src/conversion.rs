@@ -19,7 +19,8 @@ pub struct Conversion {
     pub id: u64,
     /// The node that does the work.
     pub runner: NodeId,
-    /// The current step.
+    /// The current step: `Draining` (writes under way finish), `Copying` (to the staging bucket), `Filling` (writing
+    /// the values back) or `Cleaning` (deleting the copy).
     pub step: ConversionStep,
     /// How much has been copied to the staging bucket.
     pub copied: Extent,

@@ -18,6 +18,10 @@
 //!
 //! This is not consensus. Nothing is stored, and an evaluator that does not reply is left out. Each node has one
 //! [`Evaluators`], which all its writes share. `put/evaluation.rs` has the steps of a single write.
+//!
+//! A write calls `take_ticket`, then `permission_for` after each of its reads, and finally `finish`. A node answers
+//! other nodes with `on_read` and `permits`. A node that is about to shut down calls `stop`, and then leaves new
+//! conditional writes to another replica, because other evaluators will soon be unable to ask it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,8 +32,8 @@ use rondo_simulation::mutant;
 
 use crate::Now;
 
-/// An evaluator is remembered for this long. A write that takes longer from its read until a majority has
-/// stored it counts as paused.
+/// An evaluator is remembered for this long. If a write takes longer from its read until a majority has stored it, its
+/// node counts as paused, and other evaluators no longer wait for it.
 const REMEMBERED_FOR: Duration = Duration::from_secs(5);
 /// The most pairs of key and evaluator that are recorded in one such period. If there are more, the period ends early.
 const PERIOD_ENTRIES_MAX: usize = 50_000;
@@ -63,7 +67,8 @@ pub struct Evaluation {
     pub this: NodeId,
     /// The token of the key. Keys with the same token count as one key here, which at worst makes a write wait.
     pub token: Token,
-    /// Nodes that may be evaluators although no read has named them.
+    /// Nodes that may be evaluators although no read has named them: the other replicas of a partition that has just
+    /// moved.
     pub also_ask: NodeList,
     /// The nodes that have given permission, or were left out, since the write last requested it. The write has read
     /// the key again after that.
@@ -159,7 +164,8 @@ impl Evaluators {
         if write.is_granted { Permission::Granted } else { Permission::AskFirst { ticket, others } }
     }
 
-    /// Answers another evaluator, which asks whether its write may go ahead. It repeats the request until it may.
+    /// Answers another evaluator, `asker`, which asks whether its write with this ticket may go ahead. Returns false
+    /// while a write of this node on the same key has permission, or has an earlier ticket. The asker then asks again.
     pub fn permits(&mut self, this: NodeId, token: Token, (ticket, asker): (Ticket, NodeId), now: Now) -> bool {
         // From now on, each write of this node that the asker does not wait for has to ask in turn. New writes get a
         // later ticket than the asker's.

@@ -2,6 +2,13 @@
 //!
 //! A request uses this to decide whether to wait for a late leader or coordinator, or to bypass it. Liveness alone is not
 //! enough: the failure detector suspects both a slow node and an absent one, but only the slow one is worth waiting for.
+//!
+//! The view knows these troubles of a node, besides its liveness (up, suspect or down):
+//!
+//! - *Silent*: it does not even answer reads.
+//! - *Full*: its disk has no room.
+//! - *Stuck*: it completes no write in time.
+//! - *Stalled*: it does not respond while other nodes do, or it keeps pausing.
 
 use rondo_ring::{Liveness, NodeId, View};
 
@@ -10,7 +17,8 @@ use rondo_ring::{Liveness, NodeId, View};
 pub(crate) enum Fitness {
     /// It keeps up with the others.
     Prompt,
-    /// It is suspect, has stalled or has stepped down, but it may still vote in time.
+    /// It is suspect, has stalled, or has stepped down (left its leading role to other replicas), but it may still vote
+    /// in time.
     Slow,
     /// It is down or completely unresponsive, or it cannot store a write in time.
     Unable,

@@ -14,6 +14,15 @@
 //! - The first attempt is *brief*: its node has only the short failover delay to begin. If that node has stalled, the
 //!   next one can therefore be asked early (C20). A node that is merely late refuses the brief attempt, and is asked
 //!   again with the full time.
+//!
+//! A node has *stalled* if it does not respond while other nodes do. It is *silent* if it does not even answer reads.
+//! The *failover delay* is how long a request waits for a stalled node, and comes from measured response times. A
+//! node's *pace* is the time that it currently takes to respond or to sync its disk, and a *probe* is a request that
+//! measures it.
+//!
+//! The owner calls `begin` with the candidates, `ask` for each request that it sends, and `take_reply` for each reply.
+//! At a wake-up, `compare` may extend the turn, `pass_over_stalled` may end it early, and `advance` tells whether it is
+//! over.
 
 use rondo_ring::view::NodeList;
 use rondo_ring::{NodeId, View};
@@ -48,7 +57,7 @@ pub(crate) struct Forwarder {
     due_at: Now,
     /// Whether all nodes must choose the same candidate.
     pub(crate) seeks_common_node: bool,
-    /// The votes that a candidate needs to carry out the request.
+    /// The votes that a candidate needs to carry out the request: a majority, W replicas, or any W nodes.
     pub(crate) votes: Votes,
     /// The turn of the node that was asked last.
     turn: Option<CandidateTurn>,
@@ -119,6 +128,7 @@ impl Forwarder {
     /// Notes that the request is sent to a node now, and returns the limits to send with it. A distant node gets more
     /// time.
     pub(crate) fn ask(&mut self, to: NodeId, view: &View, timers: &Timers, now: Now, deadline: Now) -> Limits {
+        // Lengthen the timeouts by an allowance for the round trip to this node.
         let timers = timers.reaching(view.distance(to));
 
         // A brief attempt is of use only if there is another candidate to turn to.
@@ -130,6 +140,8 @@ impl Forwarder {
         // A node whose turn was extended gets more time when it is asked again. It does not get that time at first,
         // because if it hangs, no other node can be asked until the time is over.
         let turn = self.begin_or_continue_turn(to, &timers, now);
+        // `CLIENT_PATIENCE_MIN` (2 s) is the least that a client is assumed to wait, and no write may begin after its
+        // client has given up.
         let extension = turn.extended_length.min(CLIENT_PATIENCE_MIN);
         let patience = timers.forward_timeout().max(extension);
 
@@ -228,6 +240,7 @@ impl Forwarder {
         }
         assert!(now >= brief.begin_until, "C20: only one node at a time may begin a request");
 
+        // True if the node is unhealthy in this view, and the next node would not need its vote.
         if plan.passes_over(brief.node, self.votes, view) {
             reached("stalled nodes passed over");
             self.turn = None;
@@ -289,6 +302,7 @@ impl Forwarder {
 
         // The next node would have to wait for this node's vote anyway (C22).
         if is_needed {
+            // `limit` turns a pace into a timeout, which is a multiple of that pace. `PACE_MAX` gives the longest one.
             return Awaited::Request.limit(PACE_MAX);
         }
 

@@ -12,6 +12,16 @@
 //! A replica is *late* once it takes longer than the 95th percentile of its own reads, or of the reads of a replica
 //! that could replace it. The read then *hedges*: it asks one more replica, if a budget allows that (C9). A replica
 //! that is always slow is asked last.
+//!
+//! Four further mechanisms appear in this file. Their methods are in the submodules:
+//!
+//! - In a sloppy quorum, fallbacks are asked for their hints in place of replicas that fail or stay silent
+//!   (`sloppy.rs`).
+//! - A replica that refuses as *busy*, because its disk is slow, is asked again after a pause if it is needed
+//!   (`busy.rs`).
+//! - If the partition moves, the read continues with the new replicas (`moves.rs`).
+//! - Some writes begin with a read, which repairs nothing. If such a read is *frugal*, it fails as busy rather than
+//!   hold a large object (`before_write.rs`).
 
 mod asking;
 mod before_write;
@@ -74,12 +84,14 @@ pub struct ReadRequest {
 #[derive(Clone, Debug)]
 pub struct Read {
     request: ReadRequest,
+    /// The key's replicas, this node's id (`plan.this`), and the tally of votes (`plan.quorum`).
     plan: Plan,
     timers: Timers,
     /// The replicas, nearest first, then the fallbacks that were asked.
     replicas: SmallVec<ReplicaState, 3>,
     /// Fallbacks that may be asked for their hints. Empty in a strict quorum.
     fallbacks: Fallbacks,
+    /// The merge of all objects received so far, and the digests of the copies that it includes.
     merged: MergedReplies,
     /// When the read stops waiting for replicas that are suspect or down. Set if only they could still have what the
     /// client has seen.
@@ -94,7 +106,8 @@ pub struct Read {
     /// How long this node's own store took to reply.
     store_took: Option<Duration>,
     is_answered: bool,
-    /// Set if the read is the first step of a write.
+    /// Set if the read is the first step of a write. It says whether all replicas are asked at once, or only the
+    /// fastest.
     before_write: Option<ReplicasToAsk>,
     /// Whether the read fails rather than hold a large object (`before_write.rs`).
     is_frugal: bool,
@@ -105,7 +118,7 @@ pub struct Read {
 }
 
 impl Read {
-    /// Starts a read. `read_p95` returns a node's latency, as [`Replicas::read_p95`](crate::Replicas::read_p95) does.
+    /// Starts a read. `read_p95` returns the 95th percentile of a node's read latency, or `None` if that is not known.
     pub fn start(
         request: ReadRequest,
         view: &Arc<View>,
@@ -132,9 +145,11 @@ impl Read {
     ) -> Self {
         let replicas =
             plan.read_set.iter().map(|replica| ReplicaState::new(replica.node, replica.liveness, None)).collect();
+        // The timeouts grow with the plan's reach: the round-trip time to the farthest replica that R needs.
         let timers = Timers::new(options, plan.reach());
 
         let has_fallbacks = !fallbacks.available().is_empty();
+        // The first check asks the remaining replicas. It comes half-way to the time at which fallbacks may be asked.
         let pass_over_at = if has_fallbacks { Some(now + timers.forward_timeout() / 2) } else { None };
 
         Self {
@@ -178,6 +193,8 @@ impl Read {
         for replica in &mut self.replicas {
             replica.read_p95 = read_p95(replica.node);
         }
+        // Slow replicas are asked last. A few reads, the probe reads, keep the normal order, so that a replica that has
+        // recovered is noticed.
         if self.before_write.is_some() {
             self.put_fastest_first();
         } else if !slow::is_probe_read(now) {
@@ -193,6 +210,7 @@ impl Read {
     /// Handles an event and returns the actions that follow.
     pub fn on_event(&mut self, event: Event, now: Now) -> Actions {
         let mut actions = Actions::new();
+        // `Wait` fetches no object that may already be on its way from another replica. `Hedge` fetches it anyway.
         let mut mode = FetchMode::Wait;
 
         match event {
@@ -246,6 +264,8 @@ impl Read {
             return self.time_out(actions);
         }
 
+        // Each of these acts only if its time has come: it retries busy replicas, turns from silent replicas to other
+        // nodes, or requests permission to hedge.
         self.forgive_busy(now);
         self.pass_over_silent(now, actions);
         self.check_late_replicas(now, actions);
@@ -277,6 +297,7 @@ impl Read {
     /// Records what a replica holds, and merges its object.
     fn on_value(&mut self, from: NodeId, value: ReplicaValue) {
         let Some(index) = self.index_of_awaited(from) else { return };
+        // The reply was requested before the bucket's N changed, and may lack a write. The replica is asked again.
         if self.replicas[index].is_outdated && !self.is_answered {
             return self.forget_vote(index);
         }
@@ -298,6 +319,7 @@ impl Read {
                     None => HeldCopy::Untrusted(None),
                 }
             }
+            // The replica reports its copy as damaged or untrusted, which is no vote. What it could read is set aside.
             ReplicaValue::Unknown(None) => HeldCopy::Untrusted(None),
             ReplicaValue::Unknown(Some(envelope)) => HeldCopy::Untrusted(self.merged.add_untrusted(envelope)),
         };
@@ -330,6 +352,8 @@ impl Read {
 
     /// Takes the next step after an event: towards the answer, and after the answer towards the repairs.
     fn advance(&mut self, now: Now, mode: FetchMode, actions: &mut Actions) {
+        // Two limits end the read with a failure: the memory reserved for siblings, and the size that a frugal read
+        // holds.
         self.check_memory(self.merged.siblings_bytes(), actions);
         if self.lacks_memory {
             return;
@@ -374,9 +398,11 @@ impl Read {
         }
     }
 
+    /// Updates the tally. A replica votes once its copy is part of the merge, or if it holds nothing.
     fn count_votes(&mut self) {
         for replica in &self.replicas {
             match replica.holds {
+                // A fallback without a hint must not take the place of a replica that may still reply with a value.
                 HeldCopy::Nothing if replica.is_fallback && self.must_wait_for_replicas() => {}
                 holds if self.merged.accounts_for(holds) => self.plan.quorum.ack(replica.node),
                 HeldCopy::Untrusted(_) | HeldCopy::Failed => self.plan.quorum.fail(replica.node),

@@ -8,6 +8,11 @@
 //! A request begins by *planning*: it looks up the key's replicas in the current topology. It then *answers* the client
 //! as soon as enough replicas have replied, and may continue in the background with repairs and hints.
 //!
+//! Some words recur below. A node has *stalled* if it does not respond while others do, and the *failover delay* is how
+//! long a request waits for such a node. A replica is *prompt* if it keeps up with the others. A node's *pace* is the
+//! time that it currently takes to respond or to sync its disk. A node's *successor* is the next replica in the key's
+//! preference list.
+//!
 //! # Where to start reading
 //! Read [`Action`] and [`Event`] below, then `src/get.rs` and `src/put.rs`.
 //!

@@ -30,6 +30,10 @@
 //!
 //! A replica refuses a page if one of its partitions has other replicas than the listing knows. The listing then
 //! continues with the replicas of the newest topology, after the last key that is decided (C15).
+//!
+//! Partitions with the same replicas form a *section* of the *cover*, and share one quorum. `advance` is the main step:
+//! it opens streams, decides keys, and then answers or requests pages. Most methods that it calls are in the
+//! submodules.
 
 mod asking;
 mod cover;
@@ -129,8 +133,11 @@ pub struct List {
     cover: Cover,
     /// Streams are never removed, so an index identifies one.
     streams: Vec<ReplicaStream>,
+    /// Set in a listing of a group with values. One replica sends its first page, and the others only a digest of
+    /// theirs. A matching digest counts as the same page (`digests.rs`).
     comparison: Option<DigestComparison>,
-    /// Every key up to here is decided. A query can [go back](Self::go_back_for).
+    /// Every key up to here is decided. A query goes back to its beginning if a replica that joins late reports a new
+    /// key before this point.
     decided: Position,
     /// What the replicas are asked for. It can select more than the request does.
     replica_selection: Selection,
@@ -146,7 +153,8 @@ pub struct List {
     rows_read: usize,
     /// If replicas are still building the index: the lowest percentage that one of them has reported.
     index_built_percent: Option<u8>,
-    /// Whether a replica has lost its vote because it no longer knows which keys have moved since the query began.
+    /// Whether a replica has lost its vote because it no longer knows which keys have moved in the index since the
+    /// query began. Without that knowledge, a key that a write has moved to an earlier page could be missed.
     is_too_old: bool,
     /// Whether a fallback has sent a page.
     is_sloppy: bool,
@@ -203,6 +211,7 @@ impl List {
             ListEvent::Digest { stream, digest } => self.on_digest(stream, digest),
             ListEvent::Moved { stream, view } => self.on_moved(stream, &view, now),
             ListEvent::Wake if now >= self.request.deadline => self.time_out(&mut actions),
+            // Ask one more replica for each page that is late.
             ListEvent::Wake => self.hedge(now),
         }
 
@@ -246,6 +255,7 @@ impl List {
         self.rows_read += rows;
         self.is_sloppy |= stream.is_fallback;
 
+        // A query starts over if the page has a new key at a decided position. The stream then drops its decided rows.
         self.go_back_for(index);
         self.streams[index].skip(&self.decided);
         if !untrusted.is_empty() {
@@ -259,6 +269,7 @@ impl List {
                 let lowest = self.index_built_percent.get_or_insert(percent);
                 *lowest = percent.min(*lowest);
             }
+            // `has_skipped` means that the index omits keys which exceed one of its limits.
             Some(IndexState::Ready { has_skipped }) => self.found.has_skipped |= has_skipped,
             None => {}
         }
@@ -336,6 +347,7 @@ impl List {
             return self.answer_with_page(actions);
         }
 
+        // If the listing of a group waits only for late pages, further replicas or fallbacks are asked.
         self.pass_over_silent();
         self.request_pages(now, actions);
     }

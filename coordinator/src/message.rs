@@ -3,6 +3,9 @@
 //! A request's state machine asks the server to send a [`ReplicaRequest`], and gets back either a [`ReplicaReply`] or a
 //! [`ReplicaError`]. The messages for linearizable buckets are in `message/register.rs`, and the encoding of all messages
 //! is in `message/codec.rs`.
+//!
+//! Each request travels with the epoch for which it was *planned*: that of the topology from which its sender chose the
+//! replicas. A replica that knows of a later move refuses, and names the current replicas.
 
 mod codec;
 pub(crate) mod register;
@@ -34,8 +37,8 @@ pub enum ReplicaRequest {
         key: Key,
         /// The envelope to merge.
         object: Bytes,
-        /// The digest of the row on which the write was built ([`Updated::base`](rondo_storage::store::Updated::base)).
-        /// A replica that has the same row does not need to decode its receipts. Only from cluster version 10 on.
+        /// The digest of the coordinator's row before the write. A replica that has the same row does not need to
+        /// decode its receipts. Only from cluster version 10 on.
         base: Option<u64>,
         /// The durability to wait for.
         durability: Durability,
@@ -147,7 +150,7 @@ impl ListQuery {
 pub enum Origin {
     /// A client of this node. The random id names the request if it is forwarded.
     Client {
-        /// See [`Metadata::write_id`](rondo_storage::versions::Metadata::write_id).
+        /// The id by which replicas recognise two forwarded attempts as one write.
         write_id: NonZeroU64,
     },
     /// Another node, which forwarded the write. This node coordinates it or refuses, and never forwards it again (C1).

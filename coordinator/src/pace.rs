@@ -18,7 +18,8 @@ use crate::fitness::Fitness;
 /// The slowest pace that stretches timeouts. Anything slower is a fault, and must not stretch them without limit.
 pub(crate) const PACE_MAX: Duration = Duration::from_secs(1);
 
-/// How often a request that has waited for the failover delay checks whether its node has stalled.
+/// How often a request checks whether the node that it waits for has *stalled*, which means that it does not respond
+/// while others do. The checks begin after the failover delay, the time that a request allows such a node.
 pub const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What a node waits for.
@@ -54,9 +55,10 @@ impl Awaited {
 pub struct Measure<'a> {
     /// The newest view of this node.
     pub view: &'a View,
-    /// See [`Replicas::probe_replicas`](crate::Replicas::probe_replicas).
+    /// Takes a key, the late node and the other replicas. Checks whether the late node still responds, and measures the
+    /// pace of the others and of this node, unless that was done recently.
     pub probe: &'a dyn Fn(&Key, NodeId, &[NodeId]),
-    /// See [`Replicas::pace_of`](crate::Replicas::pace_of).
+    /// Returns the pace of a peer, or this node's own pace if this node is slower.
     pub pace_of: &'a dyn Fn(NodeId) -> Duration,
 }
 

@@ -6,6 +6,10 @@
 //! The *read set* is the replicas that serve reads. While a partition moves, it also has *write-only* replicas, which
 //! still lack older writes or are giving up the partition. They never coordinate a write or evaluate a condition. The
 //! *write set* is both kinds together.
+//!
+//! A move goes through the phases `Old`, `Filling` (the new replicas copy the data), `Filled` (they serve the reads)
+//! and `New`. In the middle two, a write needs a quorum of both sets. A bucket's N can change with a move, so a
+//! `Replication` has an N for before it and one for after it.
 
 mod fallbacks;
 mod leaders;
@@ -100,8 +104,10 @@ struct AskOrder {
     is_outside_local_quorum: bool,
     /// Up, then suspect, then down.
     liveness: Liveness,
+    /// Whether the node fails to respond while others do.
     is_stalled: bool,
     is_in_other_site: bool,
+    /// The round-trip time to a distant node. Zero for all others.
     distance: Duration,
     /// Whether the node has stalled within the last seconds.
     is_lagging: bool,
@@ -248,7 +254,7 @@ impl Plan {
             plan.quorum.take_over(&self.quorum);
 
             // A node that receives the partition starts with nothing, so it may have removed a write that it
-            // acknowledged in an earlier move.
+            // acknowledged in an earlier move. `reopen` discards its vote, so that it is asked again.
             if moved.phase == Phase::Filling {
                 for receiver in &plan.write_only {
                     plan.quorum.reopen(receiver.node);
@@ -258,6 +264,7 @@ impl Plan {
             *self = Self { moves: self.moves + 1, ..plan };
         }
 
+        // `refused` is the epoch with which the refused operation was planned.
         moved.refused < self.epoch
     }
 

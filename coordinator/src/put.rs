@@ -94,9 +94,12 @@ pub struct Write {
     /// The request as it arrived. It changes only if its bucket gets another N.
     request: WriteRequest,
     kind: WriteKind,
+    /// How replicas recognise other attempts of the request: its id, its series, and whether it is a retry.
     identity: RequestIdentity,
+    /// What this node's store is told beside the change: what the write has read, and whether it is a plain overwrite.
     instructions: StoreInstructions,
     phase: Phase,
+    /// The actions whose results are outstanding, each with its node and its `Task`.
     steps: OpenSteps,
     /// The replicas and their votes.
     plan: Plan,
@@ -114,6 +117,8 @@ pub struct Write {
     earlier_attempts: Option<EarlierAttempts>,
     /// Set once a conditional write has learnt that other nodes evaluate conditions on its key.
     other_evaluators: Option<Box<OtherEvaluators>>,
+    /// Whether this node's disk has stalled, and whether the write was already offered to other replicas for that
+    /// reason.
     own_disk: OwnDisk,
     /// How often the pause before a retry has doubled. `None` until a node has to be asked again.
     pause_doublings: Option<u8>,
@@ -135,6 +140,8 @@ impl Write {
 
         let mut identity = RequestIdentity::of(&request.change);
         let kind = WriteKind::of(&request, &identity, &plan);
+        // A write of a series lets replicas forget the receipts of earlier ones. That is unsafe if it may reach only a
+        // minority.
         if !kind.needs_majority {
             identity.leave_series(request.origin);
         }
@@ -150,6 +157,7 @@ impl Write {
             phase: Phase::Unwritten,
             steps: OpenSteps::default(),
             fallbacks: Fallbacks::new(view, token, n, request.quorum),
+            // The timeouts grow with the plan's reach: the round-trip time to the farthest replica that W needs.
             timers: Timers::new(options, plan.reach()),
             began: now,
             exclusive_until,
@@ -183,6 +191,9 @@ impl Write {
 
     /// Coordinates the write, or forwards it to a node that may.
     fn begin(&mut self, now: Now, actions: &mut Actions) {
+        // The cases are: this node's disk is full or slow; this node is a replica that may coordinate; the sender has
+        // reached no replica and chosen this node as a fallback; or another node has to coordinate. `Stall::None` says
+        // that no node has declined as too slow so far.
         if self.avoids_own_disk(&self.plan.scope.view) {
             self.hand_over(now, actions);
         } else if self.plan.owns() && !self.is_evaluated_elsewhere() {
@@ -208,6 +219,8 @@ impl Write {
         }
 
         self.wake_at_deadline(actions);
+        // Decide whether the version is marked as a plain overwrite, which can hide concurrent versions with the same
+        // mark.
         self.decide_overwrite_mark(now);
 
         match self.kind.first_read {
@@ -287,6 +300,7 @@ impl Write {
             // Replies from other nodes.
             (Task::Merge | Task::Hint, Event::Reply { result, .. }) => self.on_reply(step, &result, now, actions),
             (Task::Forward, Event::Reply { from, result }) => self.on_forward_reply(from, result, now, actions),
+            // A probe is a read by which a forwarded sloppy write finds out whether it can reach a node.
             (Task::Probe, Event::Reply { result: Ok(_), .. }) => {}
             (Task::Probe, Event::Reply { from, result: Err(_) }) => self.on_probe_failed(from),
 
@@ -296,13 +310,15 @@ impl Write {
             (Task::RequestPermission, Event::Permission(permission)) => self.on_permission(permission, now, actions),
             (Task::AskEvaluator, Event::Reply { from, result }) => self.on_evaluator_reply(from, &result, now, actions),
 
-            // Results from this node's store.
+            // Results from this node's store. An outdated step is no longer a vote, for example because the second
+            // round has begun.
             (Task::Update | Task::Merge, event) if step.is_outdated => self.on_first_round_here(&event, actions),
             (Task::Update, Event::Updated(Ok(version))) => {
                 // The version is only queued. `Event::Durable` follows with the same step number.
                 self.steps.keep_open(step);
                 self.on_updated(version, now, actions);
             }
+            // The store cannot decide without versions that only other replicas have, so the write reads them first.
             (Task::Update, Event::Updated(Err(StoreError::Behind(missing)))) => {
                 self.read_replicas(Some(missing), now, actions);
             }

@@ -6,6 +6,13 @@
 //! - A digest matches no object that the read has merged. The read *fetches* the object from that replica.
 //! - A replica is late. The read *hedges*, which means that it asks one more replica, if the driver allows that (C9).
 //! - R replies do not cover the context that the client has seen. The read asks all remaining nodes.
+//!
+//! A replica is late once it exceeds its usual latency. The *driver*, which runs the read, has a budget for hedges.
+//! `plan.quorum` is the tally of votes. It *wants* an unasked replica that is needed even if all those asked do vote,
+//! and it *could use* one that would help if they stay silent.
+//!
+//! A read can also be the first step of a write (`before_write`). If such a read is *frugal*, it must not hold a large
+//! object. It asks other replicas only for digests, and fails as busy (`turn_away`) instead of fetching.
 
 use std::time::Duration;
 
@@ -31,6 +38,8 @@ impl Read {
     pub(super) fn ask_as_needed(&mut self, now: Now, actions: &mut Actions) {
         for index in 0..self.replicas.len() {
             let replica = self.replicas[index];
+            // A spare replica is one that the read before a write asks although R does not need it. A fallback that has
+            // refused because the partition moved is asked again.
             if self.is_spare(&replica) || self.plan.quorum.wants(replica.node) || replica.is_refused_fallback() {
                 self.ask(index, self.next_want(), now, actions);
             }
@@ -45,7 +54,7 @@ impl Read {
 
     /// Asks the driver for permission to hedge, if a replica is late and another one can be asked.
     pub(super) fn check_late_replicas(&mut self, now: Now, actions: &mut Actions) {
-        // A replica that stays silent counts as late again after the failover delay.
+        // A replica that stays silent counts as late again after a further timeout.
         let late_again_at = now + self.timers.late_after(&self.plan.scope.view);
 
         let mut first_late = None;
@@ -57,7 +66,8 @@ impl Read {
         }
         let Some(late) = first_late else { return };
 
-        // No slow replica may delay a write, so the read before a write needs no permission.
+        // No slow replica may delay a write, so the read before a write needs no permission. `widen` makes it ask all
+        // replicas.
         if self.before_write == Some(ReplicasToAsk::Fastest) {
             self.widen();
         } else if self.can_hedge() {
@@ -109,6 +119,7 @@ impl Read {
     fn fail_if_context_is_unreachable(&mut self, now: Now, actions: &mut Actions) {
         let awaits_live_replica =
             self.replicas.iter().any(|replica| replica.is_waiting() && replica.liveness == Liveness::Up);
+        // `wait_for_busy` schedules a retry at replicas that have refused as busy, and returns true if that can help.
         if awaits_live_replica || self.wait_for_busy(now) {
             self.give_up_at = None;
             return;
@@ -189,7 +200,8 @@ impl Read {
         replica.pending = PendingRequest::Object;
 
         // The latency of the peers is no measure here. A read from a healthy disk may well take longer than their reads
-        // from memory.
+        // from memory. So the store is late only after the failover delay, the time for which a request waits for a
+        // stalled node.
         replica.late_at = match self.timers.failover_delay(&self.plan.scope.view) {
             Some(delay) => now + delay,
             None => Now::MAX,

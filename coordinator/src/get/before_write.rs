@@ -8,6 +8,9 @@
 //! A batch can have hundreds of writes in progress, its *extra lines*, which must not each hold a large old value in
 //! memory. So their reads are *frugal*: they take only digests from other replicas, and fail as busy if this node's
 //! object is large or does not match those digests. The batch then repeats the write as an ordinary request.
+//!
+//! The read for a conditional write is also marked as such. Each replica then records this node as an evaluator of the
+//! key, and names any others, so that they can wait for each other.
 
 use rondo_simulation::reached;
 use rondo_storage::Key;
@@ -68,6 +71,8 @@ impl Read {
     pub(super) fn put_fastest_first(&mut self) {
         let this = self.plan.this;
         self.replicas.sort_by_key(|replica| {
+            // The 95th percentile of the replica's read latency, within fixed bounds. An unknown one counts as the
+            // highest.
             let latency = self.timers.patience(replica.read_p95);
 
             // Of equally fast replicas, a node prefers the one whose id follows its own, whatever the key is. So its
@@ -85,6 +90,7 @@ impl Read {
             Some(ReplicasToAsk::Fastest) => replica.read_p95.is_none(),
             Some(ReplicasToAsk::All) => true,
         };
+        // `could_use` holds for a replica that was not asked yet, and whose vote could count.
         is_wanted && self.plan.quorum.could_use(replica.node)
     }
 

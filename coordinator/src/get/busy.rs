@@ -16,12 +16,14 @@ impl Read {
             let replica = &mut self.replicas[index];
             replica.is_busy = !replica.is_fallback;
         }
+        // Until the retry, the replica counts as failed, so that the read turns to the others.
         self.on_failed(from);
     }
 
     /// Called when the read would otherwise fail. Schedules a retry and returns true if the busy replicas can still
     /// complete the quorum before the deadline.
     pub(super) fn wait_for_busy(&mut self, now: Now) -> bool {
+        // Try it on a copy of the tally. `forgive` takes back a replica's failure, so that it can still vote.
         let mut quorum_after_retry = self.plan.quorum.clone();
         let mut has_busy_replica = false;
         for replica in &self.replicas {

@@ -3,6 +3,8 @@
 //! A node often learns the size of a key only from the first reply. If many reads kept such a reply while they waited
 //! for memory or for a vote, their memory use would have no limit. So the read drops the reply and fails at once with
 //! [`Failure::NeedsMemory`]. Its caller waits for the memory, and starts a new read, which also makes the repairs.
+//!
+//! Only siblings above 64 KiB count in a node's memory budget. A size of `None` means that no such siblings are known.
 
 use super::{MergedReplies, Read};
 use crate::Actions;

@@ -5,6 +5,9 @@
 //!
 //! A *resize*, which changes the bucket's N, is an exception. The replicas that stay copy data from the others during a
 //! resize, so their earlier replies may lack a write. All votes are then discarded.
+//!
+//! `plan` has the replicas that serve reads (`read_set`) and the tally of votes (`quorum`). In the tally, `ask` records
+//! that a replica was asked, and `reopen` discards its vote so that it is asked again.
 
 use rondo_ring::view::NodeList;
 use rondo_ring::{Epoch, NodeId};
@@ -28,6 +31,8 @@ impl Read {
         }
 
         let old_n = self.plan.quorum.n();
+        // The plan switches to the reported replicas if they are newer. The result is true if the refused request was
+        // planned for older replicas than the plan now has.
         let can_repeat = self.plan.follow(replicas);
         if !can_repeat {
             return self.on_failed(from);

@@ -17,6 +17,7 @@ pub(super) struct ReplicaState {
     pub(super) liveness: Liveness,
     /// True for a fallback: it is asked for its hints and is not repaired.
     pub(super) is_fallback: bool,
+    /// What its replies have shown: nothing stored, an object with some digest, an untrusted copy, or a failure.
     pub(super) holds: HeldCopy,
     pub(super) pending: PendingRequest,
     /// True if the outstanding reply was requested before the bucket's N changed, and so does not count.
@@ -25,7 +26,7 @@ pub(super) struct ReplicaState {
     pub(super) is_busy: bool,
     /// The 95th percentile of its read latency, if known.
     pub(super) read_p95: Option<Duration>,
-    /// When the replica is late, if a reply is outstanding.
+    /// If a reply is outstanding: when it is overdue, so that the read may ask another replica too.
     pub(super) late_at: Now,
 }
 

@@ -33,18 +33,18 @@ impl SettledRead {
         (settled, actions)
     }
 
-    /// See [`Read::on_event`].
+    /// Passes an event to the inner read, and returns the actions that follow.
     pub fn on_event(&mut self, event: Event, now: Now) -> Actions {
         let actions = self.read.on_event(event, now);
         self.settle(actions, now)
     }
 
-    /// See [`Read::is_finished`].
+    /// Returns true once the inner read has answered, and no reply or repair is outstanding.
     pub fn is_finished(&self) -> bool {
         self.read.is_finished()
     }
 
-    /// See [`Read::planned`].
+    /// Returns the epoch of the replicas that the read uses. The driver sends it with every operation.
     pub fn planned(&self) -> Epoch {
         self.read.planned()
     }

@@ -3,6 +3,10 @@
 //! A fallback replies from the hints that it keeps for the key's replicas. It knows only the writes that were sent to
 //! it, so its reply says less than a replica's. In particular, fallbacks that have nothing do not show that the key is
 //! absent (C4).
+//!
+//! `plan.quorum` is the tally of votes. It *counts* a replica unless that is outside the site of a local quorum.
+//! `merged` is the merge of the replies, and *accounts for* a copy that it includes, or that is empty. A *hedge* is a
+//! request to one more replica than R needs, which ordinary reads may send only within a budget.
 
 use rondo_ring::{Liveness, NodeId};
 use rondo_simulation::reached;
@@ -19,7 +23,8 @@ impl Read {
         self.plan.quorum.counts_fallbacks() && self.plan.quorum.acked_by_replicas() == 0 && self.merged.is_empty()
     }
 
-    /// Whether the replies contain every write that the client has seen, or a write that has replaced it.
+    /// Whether the replies contain every write that the client has seen, or a write that has replaced it. `at_least` is
+    /// the client's context, and `unsettled` is the part of it that not every replica is known to have seen.
     pub(super) fn covers_client_context(&self) -> bool {
         let Some(context) = &self.request.at_least else { return true };
 
@@ -113,6 +118,7 @@ impl Read {
 
         let replicas = self.plan.read_set.iter().map(|replica| replica.node);
         let silent = replicas.filter(|&replica| !self.has_reply_for(replica)).collect();
+        // `pass_over` assigns one more fallback to each silent replica, up to a limit.
         for (fallback, _) in self.fallbacks.pass_over(silent, &mut self.plan.quorum) {
             reached("silent nodes passed over by reads");
             self.ask_fallback(fallback, now, actions);

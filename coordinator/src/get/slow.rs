@@ -11,8 +11,8 @@ use super::ReplicaState;
 use crate::Now;
 use crate::timers::Timers;
 
-/// One read in this many keeps the normal order. The hedge budget allows more hedges than that, so a slow replica
-/// delays such a read only until its hedge is sent.
+/// One read in this many, a *probe read*, keeps the normal order. If the slow replica is late, that read *hedges*: it
+/// asks another replica too. One read in twenty may hedge, which is enough for all probe reads.
 const PROBE_ONE_IN: u128 = 31;
 /// A replica is slow if its latency is more than this many times the latency of the fastest other replica.
 const SLOW_FACTOR: u32 = 4;

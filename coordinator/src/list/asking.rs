@@ -6,6 +6,11 @@
 //!
 //! In a *query* of an index, a write can move a key from a page that is still to come to one that was already sent. So
 //! a replica is asked to *look back*, and to name the positions that keys have left since the query began (X7).
+//!
+//! A *position* is a place in the order of the listing: a key or, in a query, the indexed values followed by the key.
+//! Only a query has a `ranking`, which collects its matching keys, the *hits*. A *section* is a set of partitions with
+//! the same replicas. A key is *decided* once R replicas have reported up to it. With a delimiter, keys that share a
+//! prefix are shown as one *folder*.
 
 use rondo_ring::{ClusterVersion, NodeId, View};
 use rondo_storage::index::Search;
@@ -53,6 +58,7 @@ impl List {
 
     /// Asks one more replica for each page that has become late.
     pub(super) fn hedge(&mut self, now: Now) {
+        // If replicas have sent digests of a first page that has not arrived, they are now asked for their own pages.
         self.stop_waiting_for_source();
 
         for index in 0..self.streams.len() {
@@ -136,6 +142,8 @@ impl List {
         }
 
         let after = self.page_begins_after(stream);
+        // Unclear keys are those that only other replicas have reported. This replica may have deleted them, so it is
+        // asked for them by name. If there are none, the request is for an ordinary page.
         let keys = stream.unclear.clone();
         let range = ListRange {
             bucket: self.request.bucket.clone(),
@@ -164,6 +172,7 @@ impl List {
     /// Whether the next request to this replica is for a page that can name the positions which keys have left.
     fn can_look_back(&self, stream: &ReplicaStream) -> bool {
         let is_ordinary_page = stream.unclear.is_empty();
+        // Replicas can look back from this cluster version on.
         let is_understood = self.view.cluster_version() >= ClusterVersion::DEPARTURES;
         is_ordinary_page && is_understood && !stream.is_fallback
     }
@@ -177,7 +186,8 @@ impl List {
             return None;
         }
 
-        // The earlier pages include those of earlier answers in the same response.
+        // A response such as a count runs several listings, one after the other. Their pages count as earlier pages
+        // too.
         if let Some(progress) = &self.request.progress {
             return Some(progress.began);
         }
@@ -202,6 +212,7 @@ impl List {
         // a large folder, which has keys in every partition, or for a group, which has all of its keys in one.
         if self.replica_selection.delimiter.is_empty() && self.request.group().is_none() {
             let all_partitions = usize::from(self.cover.partition_count().get());
+            // For example, a stream with half of the partitions is asked for 62 of 100 missing keys.
             rows = rows * stream.partitions.len() * 5 / 4 / all_partitions;
         }
 

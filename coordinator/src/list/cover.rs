@@ -6,6 +6,9 @@
 //!
 //! The cover only keeps track of who was asked and who has failed. The listing opens a stream of pages for each node
 //! that the cover selects.
+//!
+//! A section's `Quorum` *wants* an unasked replica that is needed even if all those asked do vote, and it *could use*
+//! one that would help if they stay silent. It *counts* every replica, except those outside the site of a local quorum.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -116,6 +119,7 @@ impl Cover {
 
         let mut by_replicas: BTreeMap<&[NodeId], SectionId> = BTreeMap::new();
         let mut sections: Vec<Section> = Vec::new();
+        // These are all partitions, or only the group's partition if the listing is within a group of keys.
         for partition in PartitionSet::of_group(partition_count, request.group()).iter() {
             let (token, _) = partition_count.tokens(partition);
             let id = *by_replicas.entry(view.replicas(token, n)).or_insert(sections.len());

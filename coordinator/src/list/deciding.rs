@@ -11,6 +11,10 @@
 //! A *query* of an index works on positions in the index instead of keys. An index entry only *nominates* its key. The
 //! key is evaluated once, on its merged rows, and the result can have another position (X2, X3). In a plain listing, a
 //! position is simply a key.
+//!
+//! Only a query has a `ranking`, which collects and sorts its matching keys, the *hits*. With a delimiter, keys that
+//! share a prefix are shown as one *folder*, and a replica sends only the first key of each. The `cover` divides the
+//! partitions into *sections* with the same replicas, and each section needs its own quorum.
 
 use bytes::Bytes;
 use rondo_simulation::{mutant, reached};
@@ -62,6 +66,7 @@ impl List {
     /// Whether the answer has no room for further keys.
     pub(super) fn is_full(&self) -> bool {
         let Some(ranking) = &self.ranking else { return self.has_surplus };
+        // `reached` counts the hits up to `through`, the position up to which the ranking is complete.
         if ranking.reached() > self.request.limit {
             return true;
         }
@@ -94,7 +99,7 @@ impl List {
         }
     }
 
-    /// The first position that any stream has left.
+    /// The first position that is still buffered in any stream.
     fn next_position(&self) -> Option<String> {
         let heads = self.streams.iter().filter_map(ReplicaStream::head);
         heads.min_by(|one, other| self.request.selection.order.compare(one, other)).map(str::to_owned)
@@ -119,6 +124,7 @@ impl List {
         }
 
         if rows.iter().any(|row| row.summary.intent().is_some()) {
+            // The caller is told, because the transaction may yet give the key a value.
             self.found.locked = Some(position.clone());
         }
 

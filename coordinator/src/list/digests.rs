@@ -3,6 +3,8 @@
 //! As in a read, only one replica, the *source*, sends its first page with the values. The other replicas send a digest
 //! of their first page. If a digest equals that of the source's page, the listing goes on as if that replica had sent
 //! the same page. Otherwise the replica is asked for the page itself. Later pages are always sent in full.
+//!
+//! A *stream* is the sequence of pages from one replica. Its `pending` field holds the request that is outstanding.
 
 use rondo_ring::NodeId;
 use rondo_storage::store::ListPage;
@@ -46,8 +48,9 @@ impl List {
             return;
         }
 
-        // In a query, a replica may have to name the keys that have recently moved in the index (X7). A digest does not
-        // tell how far back its replica has looked.
+        // In an index query, a write can move a key to a page that was already sent. So a replica may have to name the
+        // keys that have moved since `must_know_since` (X7). A digest does not tell whether its replica remembers that
+        // far back, so such a query uses no digests.
         let mut pending_pages = self.streams.iter().filter_map(|stream| stream.pending.as_ref());
         if pending_pages.any(|page| page.must_know_since.is_some()) {
             return;

@@ -6,6 +6,9 @@
 //! In a *query* of an index, an index entry only *nominates* a key. Whether the key is a *hit*, and at which *position*
 //! in the index, also depends on the merged row (X2). A position consists of the encoded values of the indexed fields
 //! (the *terms*), followed by the key.
+//!
+//! The client's *cursor* is the position after which it wants to continue. Two cases need more than a merge: a register
+//! whose latest version no majority has, and a merged document whose position is in no replica's index.
 
 use rondo_simulation::mutant;
 use rondo_storage::index::Search;
@@ -54,8 +57,9 @@ impl ListRequest {
         if self.is_before_cursor(&hit.position) { None } else { Some(hit) }
     }
 
-    /// Evaluates one [reduced](Search::reduce) row of a query. Returns `None` if the key is deleted or has expired, has
-    /// too few versions, does not match, or belongs to a page before the client's cursor.
+    /// Evaluates one row of a query, in the reduced form that replicas send: each matching version has its position in
+    /// place of its value. Returns `None` if the key is deleted or has expired, lacks siblings that the request
+    /// demands, does not match, or belongs to a page before the client's cursor.
     pub fn hit(&self, key: &str, row: Object) -> Option<ListItem> {
         let hit = self.hit_ignoring_cursor(key, row)?;
         if self.is_before_cursor(&hit.position) { None } else { Some(hit) }

@@ -14,6 +14,9 @@
 //!
 //! [`Ranking`] does this within one answer (one page of hits). [`QueryProgress`] carries it from one answer to the
 //! next.
+//!
+//! A *response* is all that the client gets for one request. A count or a stream needs several answers. The client's
+//! *cursor* is the position after which the response begins.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -217,8 +220,8 @@ impl Ranking {
 }
 
 impl ListAnswer {
-    /// Adds a hit that was [unsettled](ListItem::is_unsettled) and has been read again. It may now belong to a later
-    /// answer.
+    /// Adds a hit that was *unsettled*, a register on which the replicas differed, and that the caller has read again.
+    /// Its position may have changed, so it may now belong to a later answer.
     pub fn place(&mut self, hit: ListItem, order: Order) {
         let is_beyond_end = self.next.as_ref().is_some_and(|next| order.compare(&hit.position, next).is_gt());
         if is_beyond_end {

@@ -26,7 +26,8 @@ use crate::consistency_level::ConsistencyLevel;
 pub struct ListRequest {
     /// The bucket to list.
     pub bucket: String,
-    /// The keys and their order. A descending order needs cluster version 7.
+    /// The keys and their order: a prefix, an end, a delimiter and, in a query, the index search. A descending order
+    /// needs cluster version 7.
     pub selection: Selection,
     /// Whether to show only the keys that have siblings, and the folders that have such keys.
     pub only_siblings: bool,
@@ -63,7 +64,8 @@ pub struct ListAnswer {
     pub has_met_values: bool,
     /// A key on which a replica has reported a transaction's intent. The transaction may yet give the key a value.
     pub locked: Option<String>,
-    /// In a query: whether a replica has reported that some key exceeds a limit of the index.
+    /// In a query: whether a replica has reported that the index omits some key, because it exceeds a limit of the
+    /// index.
     pub has_skipped: bool,
     /// In a query: the hits that were already evaluated, but belong to later answers.
     pub waiting: Vec<ListItem>,

@@ -10,6 +10,12 @@
 //!   reported.
 //!
 //! In a *query* of an index, the "keys" of a stream are positions in that index.
+//!
+//! A position consists of the indexed values, followed by the key, so a write can move a key to a page that was already
+//! sent. A page therefore also names the *departed* positions, which keys have recently left.
+//!
+//! The listing *decides* a key once R replicas have voted on it. A replica is *untrusted* in a partition in which it
+//! may lack writes or has a damaged row, and the stream then drops that partition.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -59,8 +65,8 @@ impl PendingPage {
         let Some(since) = self.must_know_since else { return false };
         let Some(departed) = &page.departed else { return false };
 
-        // The page was read before now. So it has certainly looked back far enough if that span reaches from now back
-        // to the required time.
+        // The replica names the moves within `looked_back` before it read the page, which was before `now`. So it has
+        // covered at least the time from `now - looked_back` on. Moves may be missing if `since` is earlier than that.
         departed.looked_back.saturating_add(since) < now
     }
 }
@@ -71,7 +77,7 @@ pub(super) struct ReplicaStream {
     pub(super) node: NodeId,
     /// A fallback is asked for its hints.
     pub(super) is_fallback: bool,
-    /// The sections of the [cover](super::cover::Cover) on which the replica votes.
+    /// The *sections* on which the replica votes. A section is a set of partitions with the same replicas.
     pub(super) sections: Vec<SectionId>,
     pub(super) partitions: PartitionSet,
     /// The replica has reported every key with a value up to here, except in `holes`. What it holds beyond is unknown.
@@ -245,6 +251,7 @@ impl ReplicaStream {
 
     /// Whether a page that reaches from `after` to `through` makes progress, is for the same ring, and has valid keys.
     fn is_valid_page(&self, page: &ListPage, selection: &Selection, after: &Position, through: &Position) -> bool {
+        // `of()` is the number of partitions in the ring that a set belongs to.
         if through <= after || page.untrusted.of() != self.partitions.of() {
             return false;
         }

@@ -175,6 +175,8 @@ impl ReplicaReply {
 
         match self {
             Self::Merged => out.push(reply_kind::MERGED),
+            // The replica holds versions that the sender has not seen. It sends their dots and the number of live
+            // values among them or, for a document, the whole envelope.
             Self::MergedConcurrent(concurrent) => match &concurrent.document {
                 Some(document) => put_kind_and_object(out, reply_kind::MERGED_WITH_DOCUMENT, document),
                 None => {
@@ -190,6 +192,7 @@ impl ReplicaReply {
             Self::MayEvaluate(is_permitted) => {
                 out.extend_from_slice(&[evaluators::MAY_EVALUATE, u8::from(*is_permitted)]);
             }
+            // Only an increment has a sum: the new total.
             Self::Forwarded(Ok(answer)) => match answer.sum {
                 Some(sum) => {
                     out.push(reply_kind::FORWARD_SUCCEEDED_WITH_SUM);

@@ -3,6 +3,10 @@
 //! The protocol is Paxos, as [`crate::register`] describes. One replica *leads* a group of keys after a majority has
 //! promised it a *round* (a ballot number). Other nodes forward their clients' requests to the leader, which asks the
 //! replicas to accept each new version. A replica that has promised a later round replies with `Outvoted` instead.
+//!
+//! A `Group` here is not the glossary's. It is the unit of leadership: the registers of one partition that have the
+//! same N. The replies `Merged`, `Missing` and `LowDisk` are not in `RegisterReply`, because ordinary requests use them
+//! too.
 
 use bytes::Bytes;
 use rondo_ring::ReplicationFactor;
@@ -79,7 +83,7 @@ pub enum RegisterMessage {
         /// The durability to wait for.
         durability: Durability,
     },
-    /// Sync the disk, so that the sender can measure the receiver's [pace](crate::pace). Answered with `Merged`, or with
+    /// Sync the disk, so that the sender can measure how quick the receiver is. Answered with `Merged`, or with
     /// `LowDisk` if the disk is full. From cluster version 9 on.
     Sync,
     /// Let other replicas lead for a while. It is sent to a node that keeps stalling while other nodes respond. Answered

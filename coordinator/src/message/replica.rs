@@ -31,6 +31,8 @@ impl ReplicaReply {
 
         let refusal = match error {
             StoreError::LowDisk | StoreError::HintsFull | StoreError::Engine(EngineError::DiskFull) => Refusal::LowDisk,
+            // These pass with time: the write queue is full, the time to begin is over, the node has yet to copy the
+            // partition, or the nodes disagree on the bucket's generation.
             StoreError::Engine(EngineError::Busy)
             | StoreError::GivenUp
             | StoreError::Late

@@ -14,6 +14,10 @@
 //! arrive at the same successor as its own clients do.
 //!
 //! The functions here that take a `view` can be given a newer one than the plan was made from.
+//!
+//! Fitness has three grades: *prompt* (it keeps up), *slow* (it may still vote in time) and *unable* (it is down, or
+//! cannot store a write). One node *can replace* another if it is prompt, or fitter than that one. `is_met_by(test)`
+//! asks whether the votes of the replicas that pass the test would make the quorum.
 
 use std::time::Duration;
 
@@ -168,7 +172,8 @@ impl Plan {
     }
 
     /// The [pace](crate::pace) of the slowest replica in the quickest majority without `node`. A successor of that node
-    /// would have to wait this long. Zero if it could get no majority.
+    /// would have to wait this long. Zero if it could get no majority. A replica's pace is the time that it currently
+    /// takes to respond or to sync its disk.
     pub(crate) fn pace_without(&self, node: NodeId, view: &View, pace_of: impl Fn(NodeId) -> Duration) -> Duration {
         let mut paces = SmallVec::<(Duration, NodeId), 7>::new();
         for other in self.write_set() {

@@ -3,6 +3,12 @@
 //!
 //! The client's request is never modified. The additions are kept beside it, and are applied to the copy that this
 //! node's store or another replica gets.
+//!
+//! The *overwrite mark* says that a version is a plain overwrite. Of two concurrent versions with the mark, readers see
+//! only one, so racing PUTs leave no siblings. With a local quorum, the mark is limited to the client's site.
+//!
+//! A blind write needs a *second round* if the acknowledgements reveal *concurrent versions*, which other replicas hold
+//! and the coordinator lacked. That round replaces them, if necessary by writing the value again with a later dot.
 
 use std::num::NonZeroU32;
 
@@ -67,15 +73,16 @@ impl RequestIdentity {
 pub(super) struct StoreInstructions {
     /// What the read before the write has found.
     pub(super) findings: Findings,
-    /// Whether the version is marked as a plain overwrite. See [`Metadata::is_overwrite`].
+    /// Whether the version gets the overwrite mark.
     pub(super) is_overwrite: bool,
-    /// The site to which that mark is limited. See [`Metadata::site`].
+    /// The site to which that mark is limited, as a number derived from its name.
     site: Option<NonZeroU32>,
 }
 
 impl StoreInstructions {
     /// The instructions of a write that has read nothing yet.
     pub(super) fn new(kind: &WriteKind, plan: &Plan) -> Self {
+        // A weak write goes ahead without having read a majority of the replicas.
         let is_weak = !kind.needs_majority && plan.read_set.len() > 1;
         Self { findings: Findings { is_weak, ..Findings::default() }, ..Self::default() }
     }
@@ -97,6 +104,7 @@ impl Write {
         // Once the client may have moved on, there can be no second round (C12). The write could then keep an earlier
         // dot than a concurrent version that is already acknowledged. If both had the mark, the write would be hidden.
         let relies_on_second_round = self.kind.concurrent_versions == ConcurrentVersions::ReplacedInSecondRound;
+        // The client is certain to be waiting only until `exclusive_until`.
         let is_too_late = relies_on_second_round && now >= self.exclusive_until;
         let mark = if is_too_late { OverwriteMark::None } else { self.kind.mark };
 

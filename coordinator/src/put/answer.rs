@@ -3,6 +3,14 @@
 //! A write succeeds at W durable acknowledgements. It fails when W has become impossible, when its deadline passes, or
 //! when this node's store rejects it. Each failure carries an [`Outcome`]: `NotApplied` promises that no replica has
 //! the write, and `Unknown` means that some replica may have it.
+//!
+//! A *round* here is one sending of the version to the replicas. Their acknowledgements can reveal *concurrent
+//! versions*, which they hold and the coordinator lacked. A blind write replaces those in a second round before it
+//! succeeds.
+//!
+//! Not every refusal by this node's store is a failure. `on_store_error` may forward the write to another replica
+//! instead. It passes `Stall::Seen` if the cause is temporary, so that the write begins again after a pause if no node
+//! does better.
 
 use rondo_ring::ClusterVersion;
 use rondo_ring::view::NodeList;
@@ -26,6 +34,7 @@ impl Write {
 
         // The disk of a drained node may be replaced at any moment, so its own copy is not enough (C30).
         if self.is_drained {
+            // This node's vote is its own or, as a fallback, that of the replica which it replaces.
             let own_vote = self.represented_replica();
             self.plan.quorum.require_other_than(own_vote);
         }
@@ -68,9 +77,9 @@ impl Write {
         self.answer(Ok(answer), actions);
     }
 
-    /// Whether the response may say that it replays an earlier request, if the store has found an earlier attempt. That
-    /// is true only if the client made the attempt, and not a node. A node that has forwarded the write here knows
-    /// which other replicas it has asked, and removes the mark if necessary.
+    /// Whether the response may tell the client that it *replays* the result of an earlier attempt. It may only if the
+    /// client made that attempt. If this node has forwarded the write before, the attempt may be its own. A node that
+    /// has forwarded the write here knows which other replicas it has asked, and removes the mark if necessary.
     fn may_mark_replay(&self) -> bool {
         let has_idempotency_key = Metadata::is_chosen_by_client(self.identity.write_id);
         let is_only_attempt = self.earlier_outcome == Outcome::NotApplied;
@@ -218,6 +227,7 @@ impl StoreRefusal {
             }
             StoreError::IdempotencyKeyReused => Self::Final(Failure::IdempotencyKeyReused),
             StoreError::OutcomeForgotten => Self::Final(Failure::OutcomeForgotten),
+            // A later line of the same batch has already taken effect on the key.
             StoreError::Overtaken => Self::Final(Failure::Overtaken),
             StoreError::Document(error) => Self::Final(Failure::Document(error)),
 

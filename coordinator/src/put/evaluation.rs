@@ -7,6 +7,12 @@
 //! Usually there is no other evaluator, and the step sends no message. Otherwise the write asks each of them until it
 //! gives permission, and then reads again. An evaluator that does not reply is left out, because a dead or frozen node
 //! must not hold up its successor.
+//!
+//! `evaluate` first asks this node's own record of evaluators, through `Action::RequestPermission`. The reply either
+//! grants permission, names the nodes to ask, or says that this node is shutting down. In the last case the write is
+//! *handed over*: it is forwarded to the *successor*, the next replica in the preference list.
+//!
+//! Once it has permission, the write keeps other evaluators waiting until a majority has stored it (`is_evaluating`).
 
 use std::time::Duration;
 
@@ -108,6 +114,7 @@ impl Write {
     /// 2. A does not know yet that the new replicas serve reads, and reads from A and X.
     /// 3. B reads from B and Y, so no replica tells it of A.
     fn evaluators_before_move(&self) -> NodeList {
+        // In this phase of a move, reads have switched to the new replicas, and writes still go to both sets.
         if self.plan.phase != MovePhase::Filled {
             return NodeList::new();
         }
@@ -170,6 +177,7 @@ impl Write {
         // 1. A has restarted, and evaluates conditions again.
         // 2. B has failed to connect to A a moment ago, so its request fails at once, or waits for a handshake.
         // 3. If B continued now, it would miss the write that A is about to make.
+        // The node is presumed active for one retry pause after its last read, of which `idle` has already passed.
         let active_for = self.timers.reaching(view.distance(node)).retry_pause();
         let awaited_until = now + active_for.saturating_sub(idle);
 
@@ -313,6 +321,7 @@ impl Write {
     /// Whether every read for a condition finds the version from now on. With a low W, that happens only after the
     /// client is answered.
     fn is_seen_by_next_evaluator(&self) -> bool {
+        // W is a majority of all replicas, so the client's answer itself shows that a majority has the version.
         if self.kind.needs_majority && self.kind.quorum_size == QuorumSize::Majority {
             return self.is_answered;
         }
@@ -337,6 +346,7 @@ fn patience_with(node: NodeId, view: &View, timers: &Timers) -> Duration {
         return timers.late_after(view);
     }
 
-    // The other half is left for a forwarded write to begin in time.
+    // A forwarded write must begin within the forward timeout. The wait takes half of that, and leaves the rest for the
+    // write.
     timers.forward_timeout() / 2
 }

@@ -25,6 +25,11 @@
 //! does not know yet that it has become a replica is asked again after a while.
 //!
 //! `forward/attempts.rs` decides what happens after each event, and this file carries out its decisions.
+//!
+//! The `Forwarding` state holds the candidates and their replies. Its `Stall` says whether a node has declined because
+//! of a slow disk or a fence. A *probe* is a read that shows whether a candidate can be reached. The first attempt can
+//! be *brief*: its node has very little time to begin, so that a hung node is left early. If no other node carries out
+//! the write, this node may *take over* and coordinate it itself.
 
 mod attempts;
 mod candidates;
@@ -74,8 +79,9 @@ impl Write {
         self.advance_forwarding(now, actions, Forwarding::ask_next);
     }
 
-    /// Gives a late coordinator more time if the other replicas would be no quicker. The driver calls this before each
-    /// wake-up, and before each [setback](ReplicaReply::may_have_timed_out).
+    /// Gives a late coordinator more time if the other replicas would be no quicker. `measure` supplies their current
+    /// speeds. The driver calls this before each wake-up, and before each reply that may mean that the coordinator
+    /// lacked time.
     pub fn compare(&mut self, measure: Measure<'_>, now: Now) {
         if !self.is_answered
             && let Phase::Forwarding(forwarding) = &mut self.phase
@@ -100,6 +106,7 @@ impl Write {
     /// Handles a wake-up before the deadline.
     pub(super) fn on_forward_wake(&mut self, now: Now, actions: &mut Actions) {
         let is_pause_over = matches!(&self.phase, Phase::Forwarding(forwarding) if forwarding.is_pause_over(now));
+        // The client is certain to be waiting only until `exclusive_until`.
         let is_client_waiting = !self.is_answered && now < self.exclusive_until;
         if is_pause_over && is_client_waiting {
             return self.begin_again(now, actions);
@@ -222,7 +229,8 @@ impl Write {
                 write.change.attempt.is_repeated = true;
             }
 
-            // A batch's extra line may be turned away as busy only if it has certainly written nothing.
+            // An extra line is one of very many writes that a batch has in progress. A replica may refuse it as busy
+            // rather than hold a large value, but only if it has certainly written nothing.
             write.change.attempt.is_extra = false;
         }
 

@@ -15,10 +15,12 @@ use crate::wire::{WireError, put_bytes, take_u8, take_u16, take_u32, take_u64};
 
 // The flags of a `WriteAnswer`.
 
+/// A fallback was counted towards W, or a sloppy write may have left siblings.
 const IS_SLOPPY: u8 = 1;
+/// The value is a document with counters.
 const HAS_COUNTERS: u8 = 2;
 const HAS_CITATIONS: u8 = 4;
-/// From cluster version 10 on.
+/// The answer is that of an earlier attempt of the same request. From cluster version 10 on.
 const IS_REPLAYED: u8 = 8;
 const ALL_FLAGS: u8 = IS_SLOPPY | HAS_COUNTERS | HAS_CITATIONS | IS_REPLAYED;
 
@@ -35,10 +37,13 @@ const IDEMPOTENCY_KEY_REUSED: u8 = 8;
 const MOVED: u8 = 9;
 const NOT_A_NUMBER: u8 = 10;
 const DOCUMENT: u8 = 11;
+/// The key may have forgotten an earlier attempt of the request, so this one was not carried out.
 const OUTCOME_FORGOTTEN: u8 = 12;
 const CONDITION_FAILED_WITH_CITATIONS: u8 = 13;
 const TOO_MANY_SIBLINGS_WITH_CITATIONS: u8 = 14;
+/// A later line of the same batch has already taken effect on the key.
 const OVERTAKEN: u8 = 15;
+/// A transaction's intent locks the key.
 const LOCKED: u8 = 16;
 
 /// Writes all fields except `sum`, which the enclosing reply carries.

@@ -13,13 +13,15 @@ use super::flag_if;
 use crate::bucket::Bucket;
 use crate::wire::{WireError, put_bytes, put_len, take_bytes, take_count, take_u8, take_u16, take_u64};
 
-/// The position of the line in its batch follows.
+/// The position of the line in its batch follows. It consists of a hash that names the batch, the line's index, and its
+/// *rank*: the number of earlier lines that write the same key.
 const HAS_POSITION: u8 = 1;
-/// Further versions follow, which the write stores as siblings of its own version.
+/// Further versions follow (`Change::beside`), which the write stores as siblings of its own version.
 const HAS_FURTHER_VERSIONS: u8 = 2;
 /// The line is one of very many in progress, so a replica refuses it as busy rather than hold a large old value.
 const IS_EXTRA: u8 = 4;
-/// The metadata marks the value as restored. From cluster version 10 on.
+/// The stored version is marked as written by a conditional restore. Unlike `IS_RESTORE`, this is part of the version's
+/// metadata. From cluster version 10 on.
 const IS_RESTORED: u8 = 8;
 /// The ids of earlier requests follow, which a key keeps when its bucket is converted. From cluster version 11 on.
 const HAS_INHERITED_REQUESTS: u8 = 16;

@@ -37,6 +37,7 @@ const IS_FIRST: u8 = 128;
 
 /// The change ends with rarely used parts, which the module `batch` encodes.
 pub(super) const HAS_BATCH_PARTS: u8 = 2;
+/// The change includes a hash of its `Idempotency-Key` and its content, by which a retry is recognised for certain.
 pub(super) const HAS_FINGERPRINT: u8 = 4;
 /// The change includes the receipts that the client's context cites.
 pub(super) const HAS_CITATIONS: u8 = 8;
@@ -138,6 +139,8 @@ fn put_content(out: &mut Vec<u8>, change: &Change) {
         edit::put_edit(out, edit);
     }
 
+    // The attempt is what a replica needs to recognise a retry: the first attempt's time, the citations, the series and
+    // the fingerprint.
     edit::put_attempt(out, &change.attempt);
     batch::put_parts(out, change);
 }
@@ -177,6 +180,8 @@ fn take_content(input: &mut Bytes, first_flags: u8, second_flags: u8, siblings_m
         siblings_max,
         durability,
         attempt,
+        // The findings of a coordinator's read are not sent. Further versions (`beside`) come with the batch parts
+        // below.
         findings: Default::default(),
         beside: None,
     };

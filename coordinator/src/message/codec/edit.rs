@@ -23,6 +23,7 @@ mod edit_kind {
     pub(super) const REPLACE: u8 = 0;
     pub(super) const PATCH: u8 = 1;
     pub(super) const ADD: u8 = 2;
+    /// Changes only the TTL.
     pub(super) const REFRESH: u8 = 3;
     pub(super) const DELETE: u8 = 4;
     pub(super) const JSON_PATCH: u8 = 5;
@@ -45,6 +46,7 @@ pub(super) fn put_edit(out: &mut Vec<u8>, edit: &Edit) {
 
     out.push(u8::from(edit.keeps_ttl));
     out.extend_from_slice(&edit.bytes_max.to_le_bytes());
+    // The fields of the document that the client has seen, as they came with its context.
     put_bytes(out, &edit.seen_fields);
 }
 
@@ -149,6 +151,7 @@ mod condition_kind {
     pub(super) const ABSENT: u8 = 0;
     pub(super) const PRESENT: u8 = 1;
     pub(super) const ANY_OF: u8 = 2;
+    /// The key shows only the version with this ETag, and the write only gives it a new TTL.
     pub(super) const RENEWING: u8 = 3;
     pub(super) const FIELDS: u8 = 4;
 }
@@ -259,6 +262,7 @@ fn take_series(input: &mut Bytes) -> Result<Series, WireError> {
     Series::from_bits(take_u64(input)?).ok_or(WireError::Value("series"))
 }
 
+/// Takes the hash of the request's `Idempotency-Key` and content.
 fn take_fingerprint(input: &mut Bytes) -> Result<NonZeroU64, WireError> {
     NonZeroU64::new(take_u64(input)?).ok_or(WireError::Value("fingerprint"))
 }

@@ -3,6 +3,9 @@
 //! An *evaluator* is a replica that checks the condition of a conditional write. It first reads the key from other
 //! replicas, and their replies name any other recent evaluators of the key. It then asks those for permission to go
 //! ahead. The protocol is in [`crate::evaluators`].
+//!
+//! A request for permission carries a *ticket*: of two competing writes, the one with the lower ticket goes first. Each
+//! evaluator that a reply names comes with its `idle` time, which is the time since it last read the key.
 
 use std::time::Duration;
 

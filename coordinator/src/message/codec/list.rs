@@ -6,6 +6,10 @@
 //! A *search* is a listing of a secondary index. It lists *positions* in the index where other listings have keys. A key
 //! that is written during a search can move to another position, so a search can *look back*: it asks the replica to
 //! name the keys that have recently *departed* from the range of the page.
+//!
+//! With a delimiter, keys that share a prefix up to the delimiter form a *folder*, of which a replica sends only the
+//! first key. A page says up to which key it reaches (`through`), and names the partitions for which the replica cannot
+//! vouch (`untrusted`). `put_x` appends an `x` to the output, and `take_x` removes one from the front of the input.
 
 use std::time::Duration;
 
@@ -175,6 +179,8 @@ fn take_options(input: &mut Bytes, query: &mut ListQuery) -> Result<(), WireErro
     Ok(())
 }
 
+/// Writes a search: the number of encoded field values (*terms*) in a position, the definition of the index as a list
+/// of words, the prefixes that entries must have (*stems*), and the ranges of positions that match.
 fn put_search(out: &mut Vec<u8>, search: &Search) {
     out.push(search.terms);
     put_texts(out, &search.fields.words());

@@ -2,6 +2,10 @@
 //!
 //! A node sends them when it refuses an operation that was planned for other replicas, so that the coordinator can
 //! continue with the right ones. docs/internals/peers.md has the byte table.
+//!
+//! `refused` is the epoch of the refused operation, and `since` is the epoch in which the replicas last changed.
+//! `read_set` has the replicas that serve reads. While the partition moves, `other_set` has the second set that must
+//! acknowledge writes.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, Member, Phase, Replication, ReplicationFactor};
@@ -10,7 +14,8 @@ use super::take_node;
 use crate::message::{MovedReplicas, ZonedNode};
 use crate::wire::{WireError, put_bytes, take_bytes, take_u8, take_u64};
 
-/// All phases, in the order of their codes.
+/// The phases of a move, in the order of their codes. In `Filling` and `Filled`, writes go to both the old and the new
+/// replicas. Reads go to the new ones from `Filled` on.
 const PHASES: [Phase; 4] = [Phase::Old, Phase::Filling, Phase::Filled, Phase::New];
 
 /// Takes the place of the bucket's N before and after the move, if the bucket was never resized.

@@ -5,6 +5,9 @@
 //!
 //! Transactions use proposals too. A *prepare* wraps one *line* of the transaction, which is an ordinary write, addition
 //! or check. It usually leaves an *intent* that locks the key, and a *resolve* later commits or removes that intent.
+//!
+//! A `Group` here is the unit of leadership: the registers of one partition that have the same N. `put_x` appends an
+//! `x` to the output, and `take_x` removes one from the front of the input.
 
 use bytes::Bytes;
 use rondo_ring::{PartitionId, ReplicationFactor};
@@ -24,14 +27,22 @@ use crate::wire::{
 
 /// The first byte of a [`RegisterMessage`].
 mod message_kind {
+    /// Paxos phase 1.
     pub(super) const PROMISE: u8 = 1;
+    /// The leader asks for a replica's copy of a key.
     pub(super) const CONSULT: u8 = 2;
+    /// Paxos phase 2.
     pub(super) const ACCEPT: u8 = 3;
+    /// Carries a version that a majority has already accepted.
     pub(super) const LEARN: u8 = 4;
     pub(super) const PROPOSE: u8 = 5;
+    /// The leader asks for the right to answer reads from its own copy.
     pub(super) const LEASE: u8 = 6;
+    /// Like `ACCEPT`, but only names a version that was sent before.
     pub(super) const CONFIRM: u8 = 7;
+    /// Asks for a disk sync, to measure how quick the receiver is.
     pub(super) const SYNC: u8 = 8;
+    /// Like `ACCEPT`, even if the disk is nearly full.
     pub(super) const ACCEPT_INTO_RESERVE: u8 = 9;
     pub(super) const STEP_DOWN: u8 = 10;
 }
@@ -220,6 +231,7 @@ fn put_proposal(out: &mut Vec<u8>, proposal: &ForwardedProposal) {
         out.extend_from_slice(&asked_us.to_le_bytes());
     }
 
+    // A version counter that the key had reached before the request's first attempt, or 0.
     out.extend_from_slice(&proposal.reached.to_le_bytes());
     out.extend_from_slice(&proposal.remaining_ms.to_le_bytes());
     out.extend_from_slice(&proposal.start_within_ms.to_le_bytes());
@@ -265,6 +277,8 @@ struct PrepareKind {
     has_primary: bool,
 }
 
+/// `Lay` evaluates the line and stores (*lays*) its intent. `LayOrRefuse` is its form at cluster version 9. `Trial`
+/// only evaluates the line, and `Recall` only asks whether the transaction has committed.
 const PREPARE_KINDS: [PrepareKind; 8] = [
     PrepareKind { code: 6, purpose: Purpose::LayOrRefuse, has_primary: false },
     PrepareKind { code: 7, purpose: Purpose::LayOrRefuse, has_primary: true },
@@ -429,6 +443,8 @@ fn take_read_answer(input: &mut Bytes) -> Result<ReadAnswer, WireError> {
     Ok(ReadAnswer { object: Box::new(object), acks, n, sloppy: false, is_unanimous: true, store: None })
 }
 
+/// Writes the result of a step of a transaction. If the step has laid an intent, the serial number of that intent
+/// follows.
 fn put_intent_answer(out: &mut Vec<u8>, answer: IntentAnswer) {
     let (code, serial) = match answer {
         IntentAnswer::Laid(serial) => (0, Some(serial)),

@@ -10,6 +10,13 @@
 //!   next (C12).
 //! - Once a node may have begun, further attempts are *marked* as retries, so that the replicas count all attempts as
 //!   one write (C17).
+//!
+//! A node that does not succeed can *decline* (it has not begun, and another node may do better), *reject* the write
+//! (for example for its condition, as every replica would) or *fail* (it has begun, but has not reached W).
+//!
+//! A node's *turn* lasts until the next node may be asked. A *brief* first attempt has very little time to begin, so
+//! that a hung node is left early. A blind write may need a *second round* to replace versions that its coordinator
+//! lacked. In a sloppy quorum, a *probe* (a read of the key) shows whether a candidate can be reached.
 
 use rondo_ring::NodeId;
 use rondo_ring::view::NodeList;
