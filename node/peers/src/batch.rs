@@ -14,6 +14,14 @@
 //! An operation is encoded when it is queued, directly into the buffer that will be sent. So a value is copied once,
 //! the batch is one contiguous write, and each operation allocates only its reply callback. Sealing fills in the fields
 //! that depend on the time of sending.
+//!
+//! Batches and responses also describe their sender's disk. The *disk report* says how far that disk has got, and what
+//! the sender remembers of the receiver's disk, so that a node can notice that it has lost writes. A flag in the count
+//! says that the disk is *stuck*: it completes no write in time. The *planned epoch* is that of the topology from which
+//! the sender chose the operation's replicas.
+//!
+//! Wire versions have the numbers of cluster versions. The flag exists from `ClusterVersion::STUCK_DISKS` on. From
+//! `PARTIAL_ANSWERS` on, a response can say that an operation is still running, and a later one has its result.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +46,7 @@ const FRAME_LENGTH_AT: usize = 4;
 const FRAME_EPOCH_AT: usize = 8;
 /// Flag in a frame's length field: a trace precedes the operation. An operation is far shorter than this value.
 const TRACED: u32 = 1 << 31;
-/// Flag in the count of a batch or a response: see [`DiskState::is_stuck`].
+/// Flag in the count of a batch or a response: the sender's disk completes no write in time.
 const STUCK: u32 = 1 << 31;
 
 /// An operation that is queued or in flight.

@@ -7,6 +7,10 @@
 //! What all workers share is in [`Network`]. That includes each peer's *pace*: how long it has recently taken to
 //! respond to a read (`Work::Answer`) or to sync a write (`Work::Sync`). A *probe* is an operation that is sent only to
 //! measure the pace. A peer's *distance* is its round trip time if it is far away, and otherwise zero.
+//!
+//! A channel has a fixed number of *regular* connections, each with one batch in flight. While they are all busy, it
+//! can open temporary *further* connections, for example to a far peer. A *traffic class* is a kind of operation, such
+//! as reads or synced writes. Different classes never share a batch.
 
 mod network;
 
@@ -96,6 +100,7 @@ impl Peers {
                 let channel = peer.channels[class as usize].get_or_init(|| self.open(&peer, class, node));
 
                 // A regular connection waits for its first operation, whereas a further one connects at once.
+                // So the channel is given one further connection.
                 self.add_connection(&peer, channel, 1);
             }
         }
@@ -128,7 +133,8 @@ impl Peers {
         }
     }
 
-    /// Sends in a traffic class of the caller's choice, like [`TrafficClass::Background`] for repair. Otherwise like
+    /// Sends in a traffic class of the caller's choice, like [`TrafficClass::Background`] for repair. `planned` is the
+    /// epoch of the topology from which the replicas were chosen. Otherwise like
     /// [`Replicas::send`].
     #[allow(clippy::too_many_arguments, reason = "the parts of one operation, passed on")]
     pub fn send_on(
@@ -161,6 +167,7 @@ impl Peers {
 
     /// Sends a probe, unless the peer's pace was measured recently. Only the response time matters, not the result.
     fn probe(&self, node: NodeId, work: Work, key: &Key) {
+        // `health` holds the statistics of each peer. Of several callers at the same time, only one gets the claim.
         if self.network.health.entry(node).claim_probe(work) {
             self.send_probe(node, work, key, Box::new(drop));
         }
@@ -169,6 +176,7 @@ impl Peers {
     /// Sends an operation that makes the peer do this kind of work. `reply` is dropped if the cluster version is too
     /// low for the peer to understand the probe.
     pub(super) fn send_probe(&self, node: NodeId, work: Work, key: &Key, reply: ReplyTo) {
+        // Peers understand a request that only syncs their disk from `CONFIRMATIONS` on.
         if work == Work::Sync && self.network.identity.cluster_version() < ClusterVersion::CONFIRMATIONS {
             return;
         }
@@ -178,6 +186,7 @@ impl Peers {
             Work::Sync => ReplicaRequest::Register(Box::new(RegisterMessage::Sync)),
         };
         let deadline = self.network.now() + PROBE_TIMEOUT;
+        // `Epoch::ANY` is accepted whichever topology the peer has.
         self.send_on(class_of(work), node, &request, Epoch::ANY, None, deadline, reply);
     }
 
@@ -247,10 +256,12 @@ impl Replicas for Peers {
         self.network.health.read_p95(of)
     }
 
+    /// Whether a batch to the node is overdue, or the node has failed and has not responded since.
     fn is_silent(&self, node: NodeId) -> bool {
         self.network.evidence(node).suspect()
     }
 
+    /// Finds out whether the replica `awaited` still responds, and measures the pace of this node and of `others`.
     fn probe_replicas(&self, key: &Key, awaited: NodeId, others: &[NodeId]) {
         self.network.probe_own_disk();
         self.probe(awaited, Work::Answer, key);
@@ -262,6 +273,7 @@ impl Replicas for Peers {
         }
     }
 
+    /// The pace of the peer or of this node, whichever is slower, for the slower kind of work.
     fn pace_of(&self, peer: NodeId) -> Duration {
         let stats = self.network.health.get(peer);
         let of_peer = |work| stats.as_ref().and_then(|stats| stats.pace(work)).unwrap_or_default();
@@ -270,10 +282,14 @@ impl Replicas for Peers {
         Work::ALL.into_iter().map(slower_of_both).max().unwrap_or_default()
     }
 
+    /// Notes that a peer has asked this node to let other replicas lead registers for a while, because it keeps
+    /// stalling. The health monitor finds the request in its next sample.
     fn step_down(&self) {
         *self.network.asked_to_step_down_at.lock() = Some(self.network.now());
     }
 
+    /// The pace of this node or the median pace of all peers, whichever is slower. Also starts to time a sync of this
+    /// node's disk, unless that was done recently.
     fn pace(&self) -> Duration {
         self.network.probe_own_disk();
         self.network.pace(&Work::ALL, |_| true)

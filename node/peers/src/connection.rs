@@ -7,6 +7,9 @@
 //! 2. Begin TLS, if this node has a certificate.
 //! 3. Send a *hello*, and receive a *challenge*. They name the nodes and their cluster, and agree on a wire version.
 //! 4. Exchange *proofs* that both nodes know the cluster's secret, which itself is never sent (P3).
+//!
+//! A peer whose address has a host name can also announce its socket address. Step 1 tries that one first, and soon
+//! races it against the addresses of the name. The *wire version* is the version of the format of batches.
 
 pub(super) mod opening;
 
@@ -143,9 +146,12 @@ impl Drop for Http {
 struct Attempt {
     network: Arc<Network>,
     address: String,
+    /// Whether the connection will carry batches or control messages.
     purpose: Purpose,
     /// The node that must be at the address, or `None` if any node will do.
     expects: Option<NodeId>,
+    /// Tracks the time limit of the current step, which `begin` restarts and `due` returns. It also knows whether the
+    /// peer's operating system has *accepted* a TCP connection of this attempt.
     steps: Arc<Steps>,
 }
 
@@ -182,7 +188,7 @@ impl Attempt {
             let found = look_up().await?;
 
             // If the name leads to the announced address, wait while the handshake there is in progress. Otherwise a
-            // slow peer would get two handshakes for each connection (P9).
+            // slow peer would get two handshakes for each connection, and its overload would cause more load (P9).
             while found.contains(&socket) && self.steps.is_accepted() {
                 sleep(HEAD_START).await;
             }

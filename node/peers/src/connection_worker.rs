@@ -9,7 +9,12 @@
 //! 3. The results are delivered. Forwarded writes may still be running, and then their results are requested on the
 //!    same connection until all have arrived (P10).
 //!
-//! A peer's *distance* is its round trip time if it is far away, and otherwise zero.
+//! A peer's *distance* is its round trip time if it is far away, and otherwise zero. Its *pace* is how long it has
+//! recently taken to respond or to sync.
+//!
+//! The time that each batch takes is also used to adapt: it resizes the *window*, which is the limit on a batch's
+//! bytes, and shows whether the peer's disk is slow. A far or slow peer gets *further* connections, which are temporary
+//! ones beyond the fixed number of regular connections.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -50,7 +55,9 @@ pub(super) struct Channel {
     pub(super) class: TrafficClass,
     pub(super) stats: Arc<PeerStats>,
     pub(super) queue: ClassQueue,
+    /// The batches in flight on all connections, in the order in which they were sent.
     pub(super) flights: Flights,
+    /// Decides whether the peer's disk is so slow that further connections would help.
     pub(super) slow_writes: SlowWrites,
 }
 
@@ -102,6 +109,7 @@ pub(super) async fn run(channel: Arc<Channel>) {
 
         if connection.as_ref().is_none_or(|open| open.connection.is_closed()) {
             connection = None;
+            // While this waits, it fails the queued operations that expire.
             match channel.connect().await {
                 Ok(opened) => {
                     channel.stats.connected(channel.class);
@@ -146,6 +154,8 @@ impl Channel {
 
     /// Sends the oldest batch, and delivers all of its results. After an error, the caller must close the connection.
     pub(super) async fn serve_one(&self, connection: &mut WorkerConnection<'_>) -> Result<(), CloseReason> {
+        // For a far or slow peer, this spaces the batches out and limits the bytes in flight. Otherwise it returns at
+        // once.
         self.wait_for_departure().await;
         let Some(batch) = self.queue.take() else { return Ok(()) };
 
@@ -226,12 +236,14 @@ impl Channel {
             return true;
         }
 
+        // `suspect_after` is the time after which an unanswered batch makes requests avoid a near peer.
         let overdue_after = self.queue.options().suspect_after + distance * OVERDUE_TRIPS;
         took > overdue_after
     }
 
     /// Whether replies must be delivered in the order in which their operations were sent (P7). A write can send a
-    /// second round to a replica while the first one is in flight, and tells the two replies apart by their order.
+    /// second round of operations to a replica while the first one is in flight, and tells the two replies apart by
+    /// their order.
     fn keeps_order(&self) -> bool {
         self.queue.options().connections == 1
     }
@@ -271,6 +283,7 @@ impl Channel {
             }
 
             let now = Instant::now();
+            // The allowance is extra time for a peer that is far away or behind a congested link.
             let silence_max = self.queue.options().batch_timeout + self.stats.round_trips.allowance();
             let silence = now.saturating_duration_since(progress.last().max(sent_at));
 
@@ -326,6 +339,7 @@ impl Channel {
         let took = since.elapsed();
         self.stats.answered(self.class, results.iter().flatten().count(), bytes, took);
         if results.iter().flatten().any(Result::is_ok) {
+            // This feeds `slow_writes`, if the channel carries writes.
             self.note_write_time(took);
         }
 

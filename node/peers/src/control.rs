@@ -23,8 +23,8 @@ use super::options::CONTROL_BYTES_MAX;
 use call::Call;
 use pool::Pool;
 
-/// The limits of a probe are generous, because a late response is still a sign of life, and shows how congested the
-/// link is.
+/// A *probe* is a small message that checks whether a node responds. Its limits are generous, because a late response
+/// is still a sign of life, and shows how congested the link is.
 const PROBE_LIMITS: TimeLimits = TimeLimits { step: Duration::from_secs(5), silence: Duration::from_secs(10) };
 
 /// The time limits of one message.
@@ -93,6 +93,7 @@ impl Control {
         let limits = TimeLimits { step: PROBE_LIMITS.step.max(limit), silence: PROBE_LIMITS.silence.max(limit) };
 
         let mut calling = pin!(self.call(&address, Some(node), body, limits));
+        // The allowance is extra time for a peer that is far away or behind a congested link.
         let response = match timeout(limit + peer.round_trips.allowance(), &mut calling).await {
             Ok(Ok(response)) => response,
             Ok(Err(error)) => {
@@ -118,6 +119,7 @@ impl Control {
         Ok(response.body)
     }
 
+    /// The limits for a caller that allows this much silence. A step of a new connection may get less.
     fn limits(&self, silence: Duration) -> TimeLimits {
         let options = self.network.options();
         let silence = silence.max(options.control_timeout_min);

@@ -11,6 +11,10 @@
 //! After it has queued an operation, `client.rs` asks [`Channel::further_connections_wanted`], and starts [`run`] for
 //! each new connection. Further connections only save time, so a failure to open one is not held against the peer. The
 //! regular connections find out whether the peer is reachable.
+//!
+//! A `Channel` is the queue of one traffic class from one worker to one peer. Its `flights` are its batches in flight,
+//! and its *window* is the limit on the bytes in flight for each regular connection. Besides opening connections, this
+//! file decides when the next batch may leave on any of them (`wait_for_departure`).
 
 mod slow_writes;
 
@@ -108,12 +112,14 @@ impl Channel {
         self.slow_writes.note(took, Instant::now(), || self.stats.answered_write_time(), || self.own_syncs());
     }
 
+    /// The count and total time of this node's own syncs. If they are quick, slow batches are blamed on the CPU.
     fn own_syncs(&self) -> OwnSyncs {
         let Some(store) = self.network.store.get() else { return OwnSyncs::default() };
         let engine = store.status().engine;
         OwnSyncs { count: engine.fsyncs_total, time: engine.fsync_time_total }
     }
 
+    /// Whether a batch of forwarded writes to a near peer is overdue.
     fn has_stuck_forwards(&self) -> bool {
         if !self.class.is_forward() {
             return false;
@@ -124,6 +130,7 @@ impl Channel {
             return false;
         }
 
+        // `suspect_after` is the time after which an unanswered batch makes requests avoid the peer.
         let patience = self.queue.options().suspect_after;
         self.flights.oldest().is_some_and(|sent_at| sent_at.elapsed() >= patience)
     }

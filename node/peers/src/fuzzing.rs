@@ -1,6 +1,9 @@
 //! Exposes this crate's private decoders to the fuzz targets (docs/internals/fuzzing.md). Only tests call it.
 //!
 //! The functions that decode their input return the result encoded again, or `None` if the input is invalid.
+//!
+//! A *hello* is the first message of the handshake between two nodes. Its response is a *challenge*, or else a
+//! *refusal*. A batch is *sealed* to fill in its header and the time that each operation has left.
 
 use bytes::Bytes;
 use rondo_ring::NodeId;

@@ -9,6 +9,8 @@
 //!
 //! The connecting node proves itself first, so that an attacker cannot collect proofs from an open port. The byte
 //! layouts are in docs/internals/peers.md.
+//!
+//! If a check fails, the accepting node responds with a *refusal* instead, which names the `Cause`.
 
 use bytes::{Buf, Bytes};
 use rondo_ring::{ClusterVersion, NodeId};
@@ -144,6 +146,7 @@ impl Hello {
 
         // A node without a cluster may use a version below the cluster version. It must learn that a cluster exists, or
         // it would bootstrap another one. It is then told why it cannot join.
+        // `wire` has all versions that this release knows, and `wire_of_members` omits those below the cluster version.
         let ours = if self.cluster.is_some() { identity.wire_of_members() } else { identity.wire() };
         let wire = ours.agree(self.wire).map_err(refused)?;
 

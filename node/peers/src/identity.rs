@@ -50,7 +50,8 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Creates the identity of a node without a cluster. `secrets`: see [`set_secrets`](Self::set_secrets).
+    /// Creates the identity of a node without a cluster. There are two `secrets` while a cluster changes its secret,
+    /// and otherwise one.
     pub fn new(node: NodeId, secrets: Vec<Secret>) -> Self {
         Self {
             node,

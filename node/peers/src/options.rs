@@ -2,6 +2,10 @@
 //!
 //! [`PeerOptions`] is fixed when the node's `Network` is created. It has one [`ClassOptions`] for each kind of replica
 //! operation (a traffic class), the timeouts for connecting, and the [`ServerOptions`] of the accepting side.
+//!
+//! A *worker* is one of the node's threads that serve requests. Each has its own queue for each peer and class, from
+//! which it sends operations in batches. `NotSent` is the error for an operation that the peer cannot have begun. A
+//! *control message* is any message that is not a replica operation, such as gossip.
 
 use std::time::Duration;
 
@@ -59,7 +63,7 @@ impl ClassOptions {
 pub struct PeerOptions {
     /// Reads of single keys.
     pub read: ClassOptions,
-    /// Durable merges.
+    /// Writes that the replica merges into its row, and acknowledges after a sync.
     pub write: ClassOptions,
     /// Forwarded writes. A batch holds its connection until its slowest write ends, so several batches are in flight.
     pub forward: ClassOptions,

@@ -7,6 +7,9 @@
 //! - The attempt *seems lost*: it makes no progress, although the peer is active on other connections. It is replaced,
 //!   because the operating system retransmits its packets at growing intervals. Each replacement gets twice the time,
 //!   so one of them succeeds if the peer is merely slow.
+//!
+//! The *regular* connections are the fixed number that each channel has, as opposed to temporary ones for a far or slow
+//! peer. A peer's *distance* is its round trip time if it is far away, and otherwise zero.
 
 use tokio::time::{Instant, timeout};
 
@@ -28,11 +31,12 @@ impl Channel {
 
         let distance = self.stats.distance();
         if !distance.is_zero() && self.queue.has_connection() {
-            // A handshake with a far peer takes long, and an open connection may be idle.
+            // A handshake with a far peer takes long, so wake the task of an open connection, which may be idle.
             self.queue.wake_another();
         }
 
         let patience = self.network.options().reconnect_patience + CONNECT_TRIPS * distance;
+        // The queue is broken if its last connection, or its last attempt to connect, has failed.
         let mut has_failed = self.queue.is_broken();
 
         // The peer's statistics count the handshake as a batch that awaits its response, until the handshake is late.
@@ -60,6 +64,8 @@ impl Channel {
                 has_failed = true;
             }
             if let Some(in_flight) = &in_flight {
+                // The statistics hold only the oldest wait of the class, so this one has to be entered again at each
+                // tick.
                 in_flight.refresh();
             }
 

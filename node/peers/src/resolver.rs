@@ -28,7 +28,8 @@ use super::error::PeerError;
 const UNREACHED_MIN: Duration = Duration::from_secs(3);
 /// A lookup that takes longer than this is reported as failed.
 const SLOW: Duration = Duration::from_secs(2);
-/// Maximum number of names kept: those of the largest cluster, and as many again for candidates and seeds.
+/// Maximum number of names kept: those of the largest cluster, and as many again for seeds and nodes that are not
+/// members yet.
 const NAMES_MAX: usize = 8_192;
 /// Maximum number of threads that look up names.
 const LOOKUPS_MAX: usize = 32;

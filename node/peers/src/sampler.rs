@@ -48,7 +48,9 @@ impl Sampler {
         Limits::new(options.failover_delay_min, options.control_timeout_min)
     }
 
-    /// Takes a sample. The caller fills in what this crate does not know: `totals`, `not_up` and `echoes`.
+    /// Takes a sample. The caller fills in what this crate does not know: `totals` (a reading of the node's counters),
+    /// `not_up` (the members that are suspect or down) and `echoes` (the tests of paths with large packets that have
+    /// come back).
     pub fn sample(&mut self) -> Sample {
         let now = self.network.now();
         let this = self.network.identity().node();
@@ -64,7 +66,8 @@ impl Sampler {
             this,
             now,
             cluster_version: self.network.identity().cluster_version(),
-            // This is read last, so that it includes any pause that has lengthened the other times.
+            // How long this process has recently been kept from running. It is read last, so that it includes any pause
+            // that has lengthened the other times.
             recent_pause: self.network.own_times().pace(Work::Answer),
             disk,
             totals: None,
@@ -76,6 +79,9 @@ impl Sampler {
         }
     }
 
+    /// The measurements of one peer. Its *distance* is the round trip to it, or zero if it is near, and its *lateness*
+    /// is how much longer than that explains its oldest unanswered batch has waited. It is *failing* if a batch is
+    /// overdue or its last contact failed, and *silent* if a slow disk cannot be the reason.
     fn sample_peer(&self, node: NodeId, stats: &PeerStats) -> PeerSample {
         let traffic = Traffic::ALL
             .map(class_of)
@@ -124,6 +130,7 @@ impl Sampler {
         let answers = self.answers.clone();
 
         let reply = Box::new(move |result: Result<_, _>| {
+            // The response to a sync also shows whether the peer's disk is full. Other results say nothing about that.
             let is_full = match result {
                 Ok(ReplicaReply::Refused(Refusal::LowDisk)) => Some(true),
                 Ok(ReplicaReply::Merged) => Some(false),
@@ -139,12 +146,13 @@ impl Sampler {
         self.peers.send_probe(probe.node, probe.work, &key, reply);
     }
 
-    /// Sets the flag in every batch and response that tells the peers whether this node's disk is stuck.
+    /// Sets the flag in every batch and response that tells the peers whether this node's disk is stuck, which means
+    /// that it completes no write in time.
     pub fn announce_stuck(&self, is_stuck: bool) {
         self.network.is_stuck.store(is_stuck, Relaxed);
     }
 
-    /// Asks a peer to step down.
+    /// Asks a peer that keeps stalling to let other replicas lead registers for a while.
     pub fn ask_to_step_down(&self, node: NodeId) {
         let request = ReplicaRequest::Register(Box::new(RegisterMessage::StepDown));
         self.peers.send(node, request, Epoch::ANY, None, self.network.now() + PROBE_TIMEOUT, Box::new(drop));

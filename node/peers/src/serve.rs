@@ -2,6 +2,9 @@
 //!
 //! The node calls [`PeerServer::serve_connection`] for each connection that it accepts. A [`Session`] runs the
 //! handshake and routes the requests, and passes those of authenticated peers to the server's [`PeerHandler`].
+//!
+//! In the handshake, a peer *proves the secret*: it shows that it knows the cluster's secret. It then sends either
+//! batches of replica operations, or *control messages*, such as gossip.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -70,7 +73,7 @@ pub trait PeerHandler: Send + Sync + 'static {
     }
 }
 
-/// A connection can move to another worker. Its requests then go to that worker's handler.
+/// A connection can move to another worker. Its requests then go to that worker's handler, which `here` returns.
 impl<H: PeerHandler> PeerHandler for PerWorker<H> {
     fn replica(&self, from: NodeId, request: ReplicaRequest, arrival: Arrival, reply: ReplyTo) {
         self.here().replica(from, request, arrival, reply);
@@ -143,6 +146,7 @@ impl PeerServer {
             return;
         }
 
+        // This wrapper lets the socket follow its task to another worker thread.
         let mut stream = MovingStream::new(stream);
         let mut session = Session::new(Arc::clone(&self), from_addr, handshake);
         let Some(tls) = self.network.identity().tls() else { return serve(stream, session, drain).await };
@@ -176,7 +180,8 @@ async fn serve(
     session: Session,
     mut drain: watch::Receiver<bool>,
 ) {
-    // The first wrapper notes when bytes move. The second adds interim responses to what hyper writes.
+    // The first wrapper notes when bytes move. The second adds interim responses (`102 Processing`) to what hyper
+    // writes, which show the sender that a slow request is making progress.
     let stream = session.progress.of(stream);
     let stream = session.interim.on(stream);
 

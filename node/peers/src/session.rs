@@ -6,6 +6,9 @@
 //! control messages, as its hello declared. Any request that is denied closes the connection.
 //!
 //! An *interim response* is a `102 Processing`, which tells the sender that a slow request is making progress.
+//!
+//! The response to the hello is the *challenge*. Each node's *proof* is a hash of these two messages, keyed with the
+//! secret. A batch of forwarded writes can be answered in parts, and the peer then asks for the rest with `ROUTE_REST`.
 
 mod batch_reply;
 mod interim;
@@ -40,7 +43,8 @@ use operations::OpenBatch;
 
 type HttpAnswer = Response<Full<Bytes>>;
 
-/// The time between two interim responses while a request arrives. Its sender waits for at least two seconds.
+/// The time between two interim responses while a request arrives. Its sender tolerates at least two seconds of
+/// silence.
 const ARRIVING_INTERVAL: Duration = Duration::from_millis(250);
 /// The time between two interim responses while the handler works on a control message.
 const WORKING_INTERVAL: Duration = Duration::from_secs(1);
@@ -332,6 +336,7 @@ impl Session {
         self.note_answered();
         self.proved.store(true, Ordering::Relaxed);
 
+        // A later refusal of this peer is logged again, and the connection counts as a sign that the peer is alive.
         network.refusals().forget(&self.subject(Some(hello.node)), hello.expects);
         network.health().entry(hello.node).on_greeting();
 

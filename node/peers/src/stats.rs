@@ -26,7 +26,8 @@ use super::times::latency_window::{Latencies, LatencyWindow};
 use super::times::pace::{SharedPace, class_of};
 use super::times::round_trips::RoundTrips;
 
-/// The round trips that a batch to a far peer may take beyond `suspect_after`. A new connection with TLS takes four.
+/// The round trips that a batch to a far peer may take beyond `suspect_after`, its class's limit for a near peer. A new
+/// connection with TLS takes four.
 pub(super) const OVERDUE_TRIPS: u32 = 4;
 
 /// Current evidence on whether a peer is alive.
@@ -73,9 +74,9 @@ pub struct ClassCounters {
     pub sent_bytes: u64,
     /// Bytes of the answers' bodies.
     pub received_bytes: u64,
-    /// Operations answered `NotSent`.
+    /// Operations that failed with `NotSent`: the peer cannot have begun them.
     pub not_sent: u64,
-    /// Operations answered `Lost`.
+    /// Operations that failed with `Lost`: the peer may or may not have carried them out.
     pub lost: u64,
     /// Operations answered `TimedOut`.
     pub timed_out: u64,
@@ -98,7 +99,9 @@ struct ClassStats {
     connect_failures: AtomicU64,
     /// When the oldest unanswered batch was sent; 0 if every batch was answered. See `InFlightBatch`.
     waiting_since: AtomicU64,
+    /// The recent response times of batches, for their 95th percentile.
     latency: Latency,
+    /// The response times of the operations in the last minutes.
     latency_window: LatencyWindow,
 }
 
@@ -180,6 +183,7 @@ impl PeerStats {
 
             // For a forwarded write, even a near peer may have to wait for far replicas.
             let distance = || if class.is_forward() { farthest() } else { self.distance() };
+            // With a limit of 300 ms and a distance of 50 ms, a batch is late after 300 + 4 * 50 = 500 ms.
             let exceeds = |limit: Duration| age >= limit && age - limit > distance() * OVERDUE_TRIPS;
             let is_overdue = exceeds(options.class(class).suspect_after) && exceeds(excused(class));
 
@@ -223,7 +227,8 @@ impl PeerStats {
         self.paces[Work::Sync as usize].at(self.now()).unwrap_or_default()
     }
 
-    /// See [`SharedPace::sustained`].
+    /// The time that batches of writes have reached in each of the last three periods of measurement, so that a single
+    /// stall does not count. `None` if one of the periods has no sample.
     pub(super) fn sustained_write_time(&self) -> Option<Duration> {
         self.paces[Work::Sync as usize].sustained(self.now())
     }

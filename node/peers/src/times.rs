@@ -1,6 +1,6 @@
 //! Measurements of how long peers, links and disks take.
 //!
-//! - `latency`: the 95th percentile of a peer's recent response times, which sets the delay before a hedged read.
+//! - `latency`: the 95th percentile of a peer's recent response times, after which a read asks another replica too.
 //! - `latency_window`: a histogram of the last minutes, for the estimate of staleness.
 //! - `own`: this process's pauses and sync times.
 //! - `pace`: how long a node currently takes to respond or to sync.

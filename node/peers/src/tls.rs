@@ -28,7 +28,7 @@ const LINGER: Duration = Duration::from_secs(1);
 /// How this node speaks TLS with other nodes.
 #[derive(Clone, Debug)]
 pub struct PeerTls {
-    /// This node's certificate, and the CAs that it trusts.
+    /// This node's certificate, and the CAs that it trusts. `Followed` reads them again when their files change.
     pub certificates: Arc<Followed<PeerCertificates>>,
     /// Whether it also talks to nodes without TLS, until all nodes have certificates.
     pub is_optional: bool,
@@ -106,6 +106,7 @@ pub(super) enum FirstBytes {
 impl FirstBytes {
     /// Waits for the first byte, without consuming it.
     pub(super) async fn peek(stream: &mut MovingStream) -> io::Result<Self> {
+        // A `MovingStream` follows its task between worker threads. This returns its socket, for use on this thread.
         let stream = stream.here()?;
         let mut first = [0];
         if stream.peek(&mut first).await? == 0 || !is_handshake(first[0]) {

@@ -31,7 +31,7 @@ use super::window::Window;
 pub enum TrafficClass {
     /// Reads, answered at once from memory or disk.
     Read = 0,
-    /// Durable merges, answered after an fsync.
+    /// Writes that the replica merges into its row, answered after an fsync.
     Write = 1,
     /// Forwarded writes, answered after the receiver has coordinated them.
     Forward = 2,
@@ -63,6 +63,8 @@ impl TrafficClass {
             ReplicaRequest::Forward(_) => Self::Forward,
             ReplicaRequest::List(_) => Self::List,
             ReplicaRequest::Deliver { .. } => Self::Hint,
+            // The messages for linearizable keys are divided in the same way, by what they have to wait for.
+            // `Learn` only spreads a version that a majority has already accepted.
             ReplicaRequest::Register(message) => match &**message {
                 RegisterMessage::Consult { .. } | RegisterMessage::Lease { .. } | RegisterMessage::StepDown => {
                     Self::Read
@@ -141,6 +143,7 @@ struct QueueState {
     failures: u32,
     /// The size of the last batch that was taken. The next buffer starts with this capacity.
     last_batch_bytes: usize,
+    /// The limit on a batch's bytes, which shrinks while the link is congested.
     window: Window,
 }
 
@@ -179,7 +182,8 @@ impl ClassQueue {
         work(&mut self.state.lock().window)
     }
 
-    /// Queues an operation. If it is refused, returns its reply callback, which the caller must fail.
+    /// Queues an operation. If it is refused, returns its reply callback, which the caller must fail. `planned` is the
+    /// epoch of the topology from which the operation's replicas were chosen.
     pub(super) fn push(
         &self,
         request: &ReplicaRequest,
@@ -250,7 +254,7 @@ impl ClassQueue {
         state.last_batch_bytes = batch.frames_bytes();
 
         // Once batches are full, only more worker threads, with queues of their own, can carry more. So how full the
-        // batch is counts as strain on this thread.
+        // batch is counts as *strain* on this thread, a share from 0 to 1 that shows whether more threads would help.
         workers::note_strain(batch.ops.len() as f64 / self.options.batch_ops_max as f64);
         workers::note_strain(batch.frames_bytes() as f64 / state.window.bytes() as f64);
 
@@ -272,7 +276,8 @@ impl ClassQueue {
         self.arrivals.notify_one();
     }
 
-    /// Fails the queued operations whose deadline has passed. Their bytes are removed when the batch is sealed.
+    /// Fails the queued operations whose deadline has passed. Their bytes are removed when the batch is sealed, just
+    /// before it is sent.
     pub(super) fn expire(&self, now: Instant) {
         let mut late: Vec<Reply> = Vec::new();
         for op in self.state.lock().batches.iter_mut().flat_map(|batch| &mut batch.ops) {

@@ -5,7 +5,7 @@
 //! in [`export`].
 //!
 //! A request is counted by its [`Operation`], once under its status and once in a bucket of a latency histogram. The
-//! lines of batches are counted in the same way, but separately.
+//! lines of batches, each of which is one operation, are counted in the same way, but separately.
 
 mod export;
 
@@ -27,16 +27,20 @@ pub(crate) enum Operation {
     Put,
     Get,
     Delete,
+    /// A POST to one object. A batch line with the `op` "add" counts as this too.
     Post,
     Patch,
     List,
     DeleteMany,
+    /// A request for Terraform's state or its lock.
     Terraform,
     Transaction,
     Batch,
     Bucket,
     Cluster,
+    /// A look at the individual replicas of a key: `/v1/local` and `/v1/replicas`.
     Local,
+    /// A request of a monitoring system, such as `/livez`, `/readyz` and `/metrics`.
     Probe,
     Other,
 }
@@ -162,8 +166,11 @@ pub(crate) struct HttpCounters {
     /// The connections that are open now.
     connections: AtomicI64,
     connections_total: AtomicU64,
+    /// New connections that were refused at the connection limit.
     connections_refused_total: AtomicU64,
+    /// Idle connections that were closed to make room for new ones.
     connections_sent_away_total: AtomicU64,
+    /// Busy connections that were closed to make room for a client that has far fewer.
     connections_displaced_total: AtomicU64,
     heads_refused_total: AtomicU64,
 }

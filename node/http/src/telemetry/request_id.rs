@@ -12,8 +12,12 @@
 //! | 16 to 62 | a hash of the `Idempotency-Key` |
 //! | 0 to 15 | a hash of the value and the metadata |
 //!
-//! These hashes are too short to justify skipping a write, so a [`WriteName`] also has a 64-bit *fingerprint*. How the
-//! id is computed must not change, because the attempts of one write can reach nodes of different releases.
+//! These hashes are so short that two different writes could get the same id, and one would be dropped as a retry. So a
+//! [`WriteName`] also has a 64-bit *fingerprint*. How the id is computed must not change, because the attempts of one
+//! write can reach nodes of different releases.
+//!
+//! Two more headers can accompany an `Idempotency-Key`. `Idempotency-Age` marks a retry. `Idempotency-Series` numbers
+//! the writes that a client sends one at a time, and so tells the replicas that the earlier ones will not be retried.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -178,6 +182,7 @@ impl IdempotencyKey {
     pub(crate) fn of(self, value: Option<&Bytes>, metadata: &Metadata) -> WriteName {
         let content = hash_content(value, metadata);
 
+        // `CONTENT_BITS` is 16, so the mask selects the bits 0 to 15 of the id.
         let content_mask = (1 << Metadata::CONTENT_BITS) - 1;
         let id = (self.hash & !content_mask) | (content & content_mask) | IDEMPOTENT;
         let fingerprint = hash_pair(self.hash, content ^ self.details);

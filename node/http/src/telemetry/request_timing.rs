@@ -1,7 +1,8 @@
 //! Records where the time of one request went.
 //!
 //! The router creates a [`RequestTiming`] for each request, and the handler fills it in as it goes. The result appears
-//! in the response's `Server-Timing` header, and in the log if the request was slow.
+//! in the response's `Server-Timing` header, and in the log if the request was slow. It also holds the request's
+//! position in a distributed trace, if there is one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,8 +28,8 @@ pub(crate) struct RequestTiming {
 }
 
 impl RequestTiming {
-    /// `parent` is this node's span if the request is recorded, and otherwise the span in the client's `traceparent`.
-    /// Without either, this allocates nothing.
+    /// `parent` is this node's span if this node records the request for trace export, and otherwise the span in the
+    /// client's `traceparent`. Without either, this allocates nothing.
     pub(crate) fn new(parent: Option<SpanPosition>, request_id: &str) -> Self {
         let trace = parent.map(|SpanPosition { trace: trace_id, span: parent_id, flags }| {
             Arc::new(Trace { trace_id, parent_id, flags, request_id: request_id.into() })

@@ -30,6 +30,7 @@ pub(crate) fn log(
     }
 
     let now = || state.service().now();
+    // `slow` is the `SlowLog` below, which all workers share.
     state.shared.slow.note(took, now, |omitted| {
         let operation = operation.name();
         let steps = timing.steps.as_deref();

@@ -39,11 +39,12 @@ pub struct Network {
     resolver: Arc<Resolver>,
     own_ip: ArcSwapOption<IpAddr>,
     pub(super) options: PeerOptions,
+    /// The statistics of each peer.
     pub(super) health: Health,
     own_times: Arc<OwnTimes>,
-    /// When a peer last asked this node to step down.
+    /// When a peer last asked this node to *step down*: to let other replicas lead registers for a while.
     pub(crate) asked_to_step_down_at: Mutex<Option<Now>>,
-    /// See [`Self::announce_shutdown`].
+    /// Once this is set, each response to a peer is the last one on its connection.
     pub(crate) is_shutting_down: AtomicBool,
     /// Whether this node's disk completes no write in time. Every batch and response tells the peer.
     pub(crate) is_stuck: AtomicBool,
@@ -54,6 +55,7 @@ pub struct Network {
     pub(crate) store: OnceLock<Arc<Store>>,
     /// Tells the workers that nodes were forgotten.
     pub(super) forgotten: watch::Sender<()>,
+    /// Limits the temporary connections that queues open beyond their regular ones, over the whole node.
     pub(crate) further_connections: Allowance,
 }
 
@@ -146,6 +148,7 @@ impl Network {
     /// Makes each response to a peer the last one on its connection. Closing a busy connection without notice would
     /// race with the peer's next request, and leave the outcome of a forwarded write unknown.
     pub fn announce_shutdown(&self) {
+        // From now on, no host names are looked up.
         self.resolver().close();
         self.is_shutting_down.store(true, Ordering::Relaxed);
     }
@@ -193,6 +196,8 @@ impl Network {
     /// slow disks as in one with fast disks.
     pub(crate) fn excused(&self, node: NodeId, class: TrafficClass) -> Duration {
         let pace = |works| self.pace(works, |other| other != node);
+        // The limit is a multiple of the pace: a small one for a single response or sync (`Step`), and a larger one for
+        // a request that the peer has to coordinate (`Request`).
         match class {
             TrafficClass::Read | TrafficClass::List => Awaited::Step.limit(pace(&[Work::Answer])),
             TrafficClass::Write | TrafficClass::Background | TrafficClass::Hint => {
@@ -205,6 +210,7 @@ impl Network {
     /// Whether all nodes respond late, and their pace is enough to explain how long this peer has been silent.
     pub fn is_as_slow_as_others(&self, node: NodeId) -> bool {
         let excused = self.excused(node, TrafficClass::Read);
+        // `suspect_after` is the fixed time after which an unanswered batch normally makes a peer suspect.
         let are_all_slow = excused > self.options.read.suspect_after;
 
         let has_responded = |peer: Arc<PeerStats>| peer.was_alive_since(peer.now().saturating_sub(excused));

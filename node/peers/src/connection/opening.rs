@@ -5,6 +5,9 @@
 //!   attempt ends.
 //! - After that, a new attempt would only wait behind this one, and add to the peer's load. So the handshake is *late*:
 //!   requests stop waiting for it, but it continues, and later requests can use the connection (P9).
+//!
+//! An `Attempt` does the work: it connects, begins TLS, and exchanges the two requests of the handshake, the *hello*
+//! and the *proof*. It reports each step to `Steps`.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -29,8 +32,8 @@ pub(crate) const CONNECT_TRIPS: u32 = 4;
 pub(crate) struct Steps {
     /// The time allowed for each step.
     limit: Duration,
-    /// How much longer than usual gossip with this peer took before the attempt. A later measurement may only show how
-    /// long the link was cut.
+    /// How much longer than usual gossip with this peer took before the attempt. It is read only once, because a later
+    /// measurement may only show how long the link was cut.
     delay: Duration,
     /// When the current step began.
     began: Mutex<Instant>,

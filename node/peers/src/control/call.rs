@@ -3,6 +3,10 @@
 //! A [`Call`] runs as a task of its own, so that it can outlive its caller's time limit. When the limit passes, the
 //! caller gets an error, but the handshake or request continues, and its connection goes back to the pool. Otherwise
 //! each timeout would cost a slow peer a new handshake, and make it slower still (P9).
+//!
+//! There are two limits. `limits.step` applies to each step of a new connection (TCP, TLS and the two requests of the
+//! handshake), which `Steps` tracks. `limits.silence` applies to each time in which no byte of the exchange moves. Work
+//! that has missed its limit continues until the peer has been silent for `LATE_MAX`.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -55,6 +59,8 @@ impl Call {
         let steps = Steps::new(&self.pool.network, self.expects, self.limits.step);
 
         loop {
+            // The pool holds back new connections (*dials*) to a slow peer. `None` means that this took as long as a
+            // step may.
             let choice = self.pool.choose_connection(&self.address, self.expects, &steps).await;
             match choice.ok_or(PeerError::HandshakeTimedOut)? {
                 ConnectionChoice::Reuse(connection) => match self.post(connection).await {
@@ -82,6 +88,7 @@ impl Call {
             return opened;
         }
 
+        // If enough older handshakes with this address are still in progress, this one is abandoned.
         if self.pool.is_surplus(&self.address, steps) {
             return Err(PeerError::HandshakeTimedOut);
         }
@@ -117,6 +124,7 @@ impl Call {
         let progress = connection.progress.clone();
         let sent_at = Instant::now();
 
+        // The allowance is extra time for a peer that is far away or behind a congested link.
         let deadline_after_silence = |limit| progress.last().max(sent_at) + limit + peer.round_trips.allowance();
         let mut posting = pin!(connection.post(ROUTE_CONTROL, self.body.clone(), CONTROL_BYTES_MAX));
 

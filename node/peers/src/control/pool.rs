@@ -3,10 +3,14 @@
 //!
 //! Gossip and votes are sent on timers, whether or not earlier messages got a response. If each message could begin a
 //! handshake, a peer would get more work the slower it is (P9). So the pool holds new dials back in two cases:
-//! - The last handshake was slow. For the same length of time again, one dial begins for each one that ends.
+//! - The last handshake was slow. If it took 3 s, then for the next 3 s one dial begins for each one that ends.
 //! - The address accepts connections but does not complete their handshakes. Dials are then `SILENT_PAUSE` apart.
 //!
 //! A message that is held back waits for an idle connection, or until it may dial.
+//!
+//! Each dial has `Steps`, which track the time limit of its current step (TCP, TLS or a request of the handshake). A
+//! dial is *accepted* once the peer's operating system has accepted its TCP connection, and *late* if a step then
+//! misses its limit.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -175,6 +179,7 @@ impl Pool {
     /// Keeps a connection for the next message, if there is room.
     pub(super) fn keep(&self, address: &str, connection: Connection) {
         let peer = self.network.health().get(connection.node);
+        // The allowance is the extra time that requests get because of the peer's distance or a congested link.
         let is_near_and_quick = peer.is_none_or(|peer| peer.round_trips.allowance().is_zero());
         let idle_max = if is_near_and_quick { IDLE_PER_ADDRESS_MAX } else { IDLE_PER_FAR_ADDRESS_MAX };
 

@@ -1,8 +1,9 @@
 //! Decides whether a peer's disk is so slow that several batches of writes should be in flight.
 //!
 //! With one batch in flight, a write waits for the batch before it, then for the sync in progress, and then for its own
-//! sync. That takes about three syncs, instead of one and a half. But more batches in flight are smaller and cost more
-//! CPU, so batches that are slow for lack of CPU must not count.
+//! sync. That takes about three syncs. Sent at once, it would wait for the rest of one sync and for its own: one and a
+//! half. But more batches in flight are smaller and cost more CPU, so batches that are slow for lack of CPU must not
+//! count.
 //!
 //! A queue of writes reports the time of each batch to [`SlowWrites`], which recognises two cases:
 //! - A batch is very slow, whatever the cause.

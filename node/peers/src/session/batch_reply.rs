@@ -43,7 +43,7 @@ impl BatchReply {
     }
 
     /// Returns the callback for the result of one operation. If it is dropped without being called, the result is
-    /// `Lost`, so that the batch does not wait for it any longer.
+    /// `Lost` (the outcome is unknown), so that the batch does not wait for it any longer.
     pub(super) fn reply_to(self: &Arc<Self>, index: usize) -> ReplyTo {
         let slot = ReplySlot { batch: Arc::clone(self), index };
         Box::new(move |result| slot.batch.fill(slot.index, result))

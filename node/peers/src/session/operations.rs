@@ -40,7 +40,7 @@ pub(super) struct OpenBatch {
     reply: Arc<BatchReply>,
     /// When the operations that still run are given up.
     due: Instant,
-    /// The time between two answers. `None` if the batch is answered as a whole.
+    /// The time between two parts of the response. `None` if the batch is answered as a whole.
     part_interval: Option<Duration>,
 }
 
@@ -87,6 +87,7 @@ impl Session {
                 continue;
             };
 
+            // An upper bound of the time that the batch was in transit.
             let travelled = self.travelled(idle);
             let arrival = Arrival { planned: op.planned, remaining: op.remaining, travelled, trace: op.trace };
             self.server.handler.replica(peer.node, request, arrival, reply.reply_to(index));
@@ -102,11 +103,13 @@ impl Session {
     fn part_interval(&self, peer: ProvedPeer, ops: &[Received]) -> Option<Duration> {
         let mut requests = ops.iter().filter_map(|op| op.request.as_ref());
         let is_forwarded = requests.all(|request| TrafficClass::of(request).is_forward());
+        // The connection's wire version shows whether the peer's release understands a response in parts.
         if !is_forwarded || peer.wire < ClusterVersion::PARTIAL_ANSWERS.0 {
             return None;
         }
 
-        // Each further part costs a round trip, which should be a small share of the wait.
+        // Each further part costs a round trip, which should be a small share of the wait. So the interval grows by a
+        // few round trips for a far peer. The distance of a near one is zero.
         Some(PART_INTERVAL + self.server.network.distance(peer.node) * OVERDUE_TRIPS)
     }
 

@@ -21,6 +21,7 @@ use super::pace::SharedPace;
 pub struct OwnTimes {
     origin: Instant,
     pauses: Mutex<Pauses>,
+    /// The times of the recent syncs that were measured.
     syncs: SharedPace,
     /// When the sync began that is being measured.
     syncing_since: Mutex<Option<Now>>,
@@ -37,12 +38,13 @@ impl OwnTimes {
         self.pauses.lock().note_running(self.origin.elapsed());
     }
 
-    /// The total time for which the process has been paused. See [`Pauses::total`].
+    /// The total time for which the process has been paused, without the pauses that are normal on a busy machine.
     pub fn total_pause(&self) -> Duration {
         self.pauses.lock().total(self.origin.elapsed())
     }
 
-    /// See [`Pauses::longest_transit`].
+    /// The longest time that a client's request which arrives now may have been on its way: ten seconds in which the
+    /// process has run, plus the pauses among them, during which requests wait in the sockets.
     pub fn longest_transit(&self) -> Duration {
         self.pauses.lock().longest_transit(self.origin.elapsed())
     }

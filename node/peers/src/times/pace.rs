@@ -43,17 +43,19 @@ impl SharedPace {
         }
     }
 
-    /// See [`Pace::at`].
+    /// The current pace. `Pace` keeps the longest time of each short period. The result is the longest time in this
+    /// period and the previous one, or a longer one that was reached in two recent periods. So a single stall is soon
+    /// forgotten.
     pub(crate) fn at(&self, now: Now) -> Option<Duration> {
         self.0.lock().pace.at(now)
     }
 
-    /// See [`Pace::sustained`].
+    /// The longest time that was reached in each of the last three periods. `None` if one of them has no sample.
     pub(crate) fn sustained(&self, now: Now) -> Option<Duration> {
         self.0.lock().pace.sustained(now)
     }
 
-    /// See [`Pace::latest`].
+    /// How long the last work took.
     pub(crate) fn latest(&self) -> Option<Duration> {
         self.0.lock().pace.latest()
     }

@@ -14,7 +14,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// The number of samples that are kept. The shortest one counts: load delays some answers, and distance delays all.
+/// The number of samples that are kept. The shortest one counts, because load delays only some responses, whereas
+/// distance delays all.
 const KEPT_MAX: usize = 8;
 /// A peer with a shorter round trip is near, and has no distance.
 const FAR_MIN: Duration = Duration::from_millis(20);
@@ -68,7 +69,8 @@ impl RoundTrips {
         *self.late.lock() = late;
     }
 
-    /// How much longer than the distance the last answer took. Zero unless the link is crowded, or the peer very busy.
+    /// How much longer than the distance the last answer took. Zero unless the link is congested, or the peer very
+    /// busy.
     pub(crate) fn delay(&self) -> Duration {
         match *self.late.lock() {
             Some(late) if late.arrived.elapsed() < DELAY_LASTS => late.delay,

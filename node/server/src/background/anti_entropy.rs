@@ -10,6 +10,10 @@
 //!
 //! All threads of a node share one [`AntiEntropy`]. Its rounds run on the control thread, and their disk reads on
 //! blocking threads.
+//!
+//! Rows move in *pages*. The loop also feeds two other parts: it passes the latencies of clients to the `Pace`, the
+//! throttle that pauses between pages of background work, and the writes that other nodes have missed to `Backlogs`,
+//! which tracks the replicas that are behind.
 
 mod answers;
 mod backlogs;
@@ -72,12 +76,14 @@ pub struct AntiEntropy {
     schedule: Mutex<Schedule>,
     /// Tracks which replicas are behind.
     backlogs: Mutex<Backlogs>,
+    /// Detects the peers with which much data is moving, so that other rounds do not send the same rows.
     large_repairs: LargeRepairs,
     /// The pace of all background work on this node.
     pub(crate) pace: Arc<Pace>,
     /// Wakes the scheduling loop when a round becomes due earlier than planned.
     schedule_changed: Notify,
     totals: ExchangeTotals,
+    /// Limits the disk reads and rounds that this node runs at the same time for each peer.
     pub(super) job_limits: JobLimits,
     /// The number of rounds that are moving data.
     moving_rounds: AtomicUsize,
@@ -93,6 +99,7 @@ pub struct AntiEntropy {
 struct LastCompleteRound {
     /// The [configuration](AntiEntropy::configuration) for which `pair_state` is valid.
     configuration: u64,
+    /// Where the next round begins, and the differences that it can ignore because only one node stores those keys.
     pair_state: PairState,
 }
 
@@ -169,7 +176,8 @@ impl AntiEntropy {
         })
     }
 
-    /// Starts each round when it is due, for as long as the process lives.
+    /// Starts each round when it is due, for as long as the process lives. `worker` shows each round as a job in the
+    /// admin API and the metrics.
     pub(crate) async fn run(self: Arc<Self>, worker: Worker) {
         let mut latencies_due_at = Duration::ZERO;
 
@@ -240,6 +248,7 @@ impl AntiEntropy {
         let peers: Vec<_> = sharing.into_iter().map(|peer| (peer, is_alive(peer))).collect();
 
         // Only a round can end a repair, and there are rounds only with the peers that are alive.
+        // So `backlogs` forgets the repairs in progress with all other nodes.
         self.backlogs.lock().keep_repairs_with(|peer| peers.contains(&(peer, true)));
 
         let configuration = self.configuration(view);
@@ -251,7 +260,7 @@ impl AntiEntropy {
         schedule.set_distances(view.distances());
     }
 
-    /// Tells the schedule that rows which this node has missed are arriving. See [`Schedule::on_rows`].
+    /// Tells the schedule that rows which this node has missed are arriving. `supply` says in which way.
     pub(crate) fn on_rows(&self, supply: Supply) {
         self.schedule.lock().on_rows(supply, self.clock.now());
     }
@@ -276,6 +285,7 @@ impl AntiEntropy {
             }
 
             let keys = outcome.keys_differing;
+            // The leaves are those of the Merkle trees.
             let leaves = outcome.leaves;
             tracing::info!(%peer, keys, leaves, succeeded = outcome.succeeded, "keys differed and were exchanged");
         }
@@ -321,6 +331,8 @@ impl AntiEntropy {
         partitions: Vec<PartitionId>,
     ) -> Option<PartitionSyncStatus> {
         let view = self.membership.now().view.clone()?;
+        // While the partitions are moving, a source in another region must first have installed that move. Until then
+        // it can acknowledge writes that the refill would miss.
         if !self.source_has_installed_moves(&view, source, &partitions).await {
             return None;
         }
@@ -392,6 +404,7 @@ impl AntiEntropy {
         let is_moving_data = self.moving_rounds.load(Ordering::Relaxed) > 0;
 
         RepairStatus {
+            // The untrusted partitions are those that await a refill.
             running: is_moving_data || !self.store.recovery().untrusted().is_empty(),
             exchanges: read(&self.totals.exchanges),
             keys_repaired: read(&self.totals.keys_repaired),

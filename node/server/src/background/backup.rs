@@ -12,6 +12,10 @@
 //! - `gaps` finds the regions that are out of reach. Requests list them as `without`, and their members are not asked.
 //! - `snapshot`, `marks` and `hold` keep a backup from containing half of a transaction, or detect that it may.
 //! - `last` records the last complete backup, `progress` follows a running one, and `check` reports problems.
+//!
+//! Requests also name these things. A *snapshot* is the state of all linearizable buckets at a moment when no
+//! transaction is half done. A *hold* makes new transactions wait. A member's *mark* changes whenever it stores an
+//! intent. Each `own_…` method is defined in a submodule, and serves a request from this node's own data.
 
 mod check;
 mod gaps;
@@ -319,6 +323,7 @@ impl Backups {
             return Err(BackupError::NoSuchPartition { last });
         }
 
+        // This only records the backup's progress.
         self.requested.lock().note(partition, self.parts.clock.now());
         let sources = self.sources(&view, partition, &request.without);
 
@@ -365,6 +370,7 @@ impl Backups {
 
         match failure {
             Some(error) => Err(error),
+            // There was no source to ask. The empty list means that the error names all replicas as missing.
             None => Err(self.too_few_replicas(view, partition, self.parts.buckets.n_min(), &[])),
         }
     }
@@ -454,6 +460,8 @@ impl Backups {
             Question::Snapshot(id, step) => encode(&self.run_snapshot_step(id, step).await),
             Question::SnapshotRows(id, wanted) => encode(&self.own_snapshot_rows(id, wanted).await),
 
+            // `Noted` is the older form of `Last`. `merge_last` keeps the later of the two nodes' records, and returns
+            // it.
             Question::Last(noted) => {
                 let latest = self.merge_last(noted.map(Last::from)).await;
                 encode(&latest.map(Last::into_noted))

@@ -1,7 +1,11 @@
 //! Writes the HTTP server's counters as Prometheus metrics, each time that `/metrics` is requested.
 //!
-//! The counts of all workers are added up. A series for requests or batch lines appears only once it has counted
+//! The counts of all workers are added up. A time series for requests or batch lines appears only once it has counted
 //! something.
+//!
+//! Besides requests and batch lines (the operations of a batch), there are metrics for connections, for refusals with
+//! 429 by their `Reason`, and for each kind of `Mistake`: something in a request that the client probably did not
+//! intend. `HttpCounters` has a `Shard` of counters for each worker, and its `sum` adds up one counter over all shards.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -3,6 +3,9 @@
 //! `service/peer.rs` passes each request, a [`Question`], to [`AntiEntropy::answer`]. [`reply_installed`] reads the
 //! disk and returns a [`Reply`], which is either the finished [`Answer`] or a job that has to be done first, such as
 //! storing rows. This file carries out those jobs.
+//!
+//! A *page* is one of the messages in which rows are moved. `pace` is the throttle that pauses between pages to protect
+//! clients. An *exchange* is a round, in which two nodes compare their Merkle trees and repair the differences.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,9 +31,11 @@ impl AntiEntropy {
         let carries_values = question.as_ref().is_some_and(LargeRepairs::carries_values);
 
         let answer = match question {
-            // Clients would notice such a large page. After the refusal, the other node asks for a normal one.
+            // `ManyRows` asks for an extra large page, and `is_free` means that there are no clients, which would
+            // notice it. After the refusal, the other node asks for a normal one.
             Some(Question::ManyRows { .. }) if !self.pace.is_free(Duration::ZERO) => Answer::Refused,
             Some(question) => {
+                // The throttle has to know when a partition is being transferred.
                 self.note_if_transfer(&question);
                 self.answer_question(from, question).await
             }
@@ -66,9 +71,12 @@ impl AntiEntropy {
             _ => None,
         };
 
+        // `Keep` hands over rows that the sender will remove. A stranger is neither a member nor a recent former one.
+        // No leader can ask it for its registers, so they are stored as they are.
         let is_from_forgotten_member = matches!(question, Question::Keep(_)) && view.topology().is_stranger(from);
         let sender = if is_from_forgotten_member { Sender::Forgotten } else { Sender::Any };
 
+        // `Merge` carries the rows of an ordinary repair. From `CHANGED_ROWS` on, the response says how many were new.
         let is_repair = matches!(question, Question::Merge(_));
         let reports_changed_rows = is_repair && view.cluster_version() >= ClusterVersion::CHANGED_ROWS;
 
@@ -81,6 +89,8 @@ impl AntiEntropy {
         };
 
         let answer = match self.on_disk(view, from, read).await {
+            // `on_disk` runs `read` on a blocking thread, with a `Pair`: the store, and the keys that it shares with
+            // `from`.
             Reply::Answer(Answer::StableContexts(all)) if mutant("tells nothing") => {
                 Answer::StableContexts(vec![Default::default(); all.len()])
             }
@@ -90,6 +100,7 @@ impl AntiEntropy {
             }
             Reply::Answer(answer) => answer,
             Reply::Merge(rows) => {
+                // Tell the schedule that rows which this node has missed are arriving from this peer.
                 self.on_rows(Supply::Round(from));
                 match self.merge_offered(rows, sender).await {
                     Some(changed) if reports_changed_rows => Answer::Changed(changed),
@@ -103,7 +114,10 @@ impl AntiEntropy {
                 Answer::Starting
             }
 
-            // The remaining jobs are the steps before reaping, which `stability/member.rs` carries out.
+            // The remaining jobs are the steps before reaping, which `stability/member.rs` carries out. `Standing`
+            // reports this node's write counters and what it has seen of the partitions. `CompleteRound` fetches
+            // everything that `peer` has in them. `JoinStable` adds to the stable contexts: the writes that every
+            // replica is known to have seen.
             Reply::Standing(partitions) => Answer::Standing(Box::new(self.standing(view, from, partitions).await)),
             Reply::CompleteRound(..) if mutant("skips rounds") => Answer::Merged,
             Reply::CompleteRound(peer, partitions) => {

@@ -43,6 +43,7 @@ impl AntiEntropy {
         BacklogReport { backlogs: backlogs.all(now), since_last: backlogs.since_last(now) }
     }
 
+    /// Passes the current missed writes to `Backlogs`.
     pub(super) fn note_missed_writes(&self, view: &View) {
         let missed = self.missed_writes(view);
         self.backlogs.lock().on_missed_writes(&missed, self.clock.now());

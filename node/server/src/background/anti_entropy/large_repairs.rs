@@ -12,7 +12,7 @@ use rondo_antientropy::Question;
 use rondo_coordinator::Now;
 use rondo_ring::NodeId;
 
-/// A page of this size belongs to the repair of a backlog, and not just of a few busy keys.
+/// A page of this size belongs to the repair of a replica that is behind, and not just of a few busy keys.
 const LARGE_PAGE_BYTES: usize = 64 << 10;
 /// A repair counts as going on for this long after its last large page.
 const REPAIR_LASTS: Duration = Duration::from_secs(2);
@@ -41,7 +41,7 @@ pub(super) struct InFlightGuard<'a> {
 }
 
 impl LargeRepairs {
-    /// Whether this request or its response is a page of values.
+    /// Whether this request or its response is a page of values. `Values` fetches rows, and `Merge` sends them.
     pub(super) fn carries_values(question: &Question) -> bool {
         matches!(question, Question::Values(_) | Question::Merge(_))
     }

@@ -5,6 +5,8 @@
 //!
 //! The scheduled rounds deliver those writes too, but only the node that starts a round knows what it has covered. So
 //! this node pushes all shared partitions to the target itself, and clears the note once that has succeeded.
+//!
+//! A *push* is a round of anti-entropy that only sends rows, and then confirms that the target has kept them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,19 +22,20 @@ use crate::base::workers::Worker;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl AntiEntropy {
-    /// Clears omissions for as long as the process lives.
+    /// Clears omissions for as long as the process lives. `worker` shows each push as a job in the admin API.
     pub(crate) async fn make_up_for_omissions(self: Arc<Self>, worker: Worker) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
 
-            // The nodes are served one after another. The first one passes the rows on within its region, so that few
-            // of them have to cross a long link again.
+            // The nodes are served one after another. The first one then passes the rows on within its region, so that
+            // few of them have to cross a long link again.
             for (node, omission) in self.store.hints().omissions() {
                 let Some(view) = self.view() else { break };
 
                 // A node that has left or was declared lost no longer needs the writes.
                 let is_member = view.topology().member(node).is_some_and(|member| member.role != Role::Lost);
                 if !is_member {
+                    // This clears the note. Writes that were omitted after it was read stay noted.
                     self.store.hints().make_up_for(node, omission);
                     continue;
                 }

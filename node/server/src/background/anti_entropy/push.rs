@@ -15,6 +15,7 @@ impl AntiEntropy {
     /// Sends the peer what it lacks in these partitions. Returns whether it now has everything that this node had
     /// there, among the keys that both store.
     pub(crate) async fn push(&self, view: &Arc<View>, peer: NodeId, partitions: Vec<PartitionId>) -> bool {
+        // `replication` is a number that changes whenever the N of any bucket does.
         let own_configuration = (view.topology().epoch(), self.replication());
 
         let outcome = self.run_round(view, peer, move |pair| Round::push(pair, partitions)).await;
@@ -28,7 +29,8 @@ impl AntiEntropy {
         }
 
         // A peer ignores the rows that it does not store according to its own topology and its own N of each bucket.
-        // So both must be the same as here. The response to `Standing` reports them, even for no partitions.
+        // So both must be the same as here. `Standing` asks a member to report on itself and on a list of partitions.
+        // Its response has both values, even if the list is empty.
         match self.ask(peer, &Question::Standing(Vec::new())).await {
             Some((Answer::Standing(standing), _)) => standing.configuration == own_configuration,
             _ => false,

@@ -6,6 +6,9 @@
 //!
 //! That refill must also wait until the source has installed the move. Before that, the source may still acknowledge
 //! writes together with a member that was declared lost, and the refill would miss them.
+//!
+//! A node has *installed* a topology once its store refuses operations that were planned with older ones, and has
+//! finished those that it accepted before.
 
 use rondo_antientropy::{Answer, Question};
 use rondo_ring::{NodeId, PartitionId, View};
@@ -27,11 +30,14 @@ impl AntiEntropy {
             return true;
         }
 
+        // `since` is the epoch in which the present phase of a partition's move began. The latest one covers all
+        // others.
         let moves = partitions.iter().map(|&partition| (view.placement_of(partition, self.n_max()).since, partition));
         let Some((since, partition)) = moves.max() else { return true };
 
-        // The source responds with `NotInstalled` until it has installed the topology `since`. Nothing else matters
-        // here.
+        // `Rounds` asks for the leaders' rounds that the source has promised, but serves only as a test here. The
+        // source responds with `NotInstalled` until it has installed the topology `since`. Both other responses show
+        // that it has, so their content is ignored here.
         let response = self.ask(source, &Question::Rounds { partition, since }).await;
         matches!(response, Some((Answer::Rounds(_) | Answer::Recovering, _)))
     }

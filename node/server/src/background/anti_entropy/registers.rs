@@ -20,7 +20,8 @@ use crate::request::drive::Driver;
 const SETTLING_MAX: usize = 32;
 
 impl AntiEntropy {
-    /// Merges the rows that another node has sent. Returns how many were new, or `None` if a merge failed.
+    /// Merges the rows that another node has sent. Returns how many were new, or `None` if a merge failed. Each row is
+    /// a key and an envelope. `sender` says what kind of node they come from, which decides how they are merged.
     ///
     /// Undecided registers are settled in the background. Settling may need the other node's vote, and that node may
     /// be unable to vote until it has this response.

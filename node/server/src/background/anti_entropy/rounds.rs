@@ -3,6 +3,11 @@
 //! [`Round`] is a state machine that takes an [`Event`] and returns the next [`Action`]. Its steps read the disk, so
 //! they run on blocking threads. The loop here carries out each action, and feeds the result back as the next event.
 //! All kinds of rounds use it: scheduled ones, refills, pushes, and the complete rounds before reaping.
+//!
+//! A round sends the peer a `Question` and gets an `Answer`. It moves rows in *pages*, and the throttle (`pace`) pauses
+//! before each page to protect the clients of both nodes. Along the way, the loop reports its progress to `backlogs`,
+//! which tracks the replicas that are behind, and to `large_repairs`, which keeps other rounds from sending the same
+//! rows. A *push* only sends rows, and a *complete* round fetches everything that the peer has.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -52,9 +57,12 @@ impl AntiEntropy {
             let action;
             (round, action) = self.on_disk(view, peer, step).await;
 
+            // Once a comparison has found writes that are too old to be in flight, it estimates what is left to repair.
             if let Some(unrepaired) = round.unrepaired() {
                 self.backlogs.lock().on_unrepaired(peer, unrepaired, self.clock.now());
             }
+            // Both actions store fetched rows: `Merge` in an ordinary repair, and `Copy` if this node may have lost
+            // them. The schedule is told that missed rows are arriving.
             if matches!(action, Action::Merge(_) | Action::Copy(_)) {
                 self.on_rows(Supply::Round(peer));
             }
@@ -118,6 +126,7 @@ impl AntiEntropy {
         let buckets = self.buckets.clone();
 
         let task = spawn_blocking(move || {
+            // `first_n` is the N with which the bucket began, from which the topology derives the N in force.
             let n_of_bucket = |bucket: &str| buckets.get(bucket).first_n();
             let n_max = buckets.n_max();
             let replication = buckets.replication();
@@ -132,6 +141,8 @@ impl AntiEntropy {
         let Some(merged) = merge::merge_rows(&self.store, rows, sender, Durability::Fsync).await else {
             return Event::Failed;
         };
+        // Undecided rows are registers that differ. They are not merged, but *settled*: each key's leader decides on
+        // one version, and gives it to all replicas.
         let new_rows = merged.changed + merged.undecided.len() as u64;
 
         if self.settle_registers(merged.undecided).await.is_none() {

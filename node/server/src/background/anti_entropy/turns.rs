@@ -16,8 +16,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 pub(crate) struct JobLimits {
     /// Limits the threads that read the disk for the requests of one peer.
     pub(crate) disk_reads: PerKey<NodeId, 8>,
-    /// Limits the complete rounds that precede reaping. The key is the node that requests the round, and the replica
-    /// with which it is run. A second round would only find the same differences.
+    /// Limits the *complete* rounds of anti-entropy that precede reaping, in which this node fetches everything that
+    /// another replica has. The key is the node that requests the round, and the replica with which it is run. A second
+    /// round would only find the same differences.
     pub(crate) complete_rounds: PerKey<(NodeId, NodeId), 1>,
 }
 

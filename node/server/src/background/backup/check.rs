@@ -1,7 +1,13 @@
-//! The health check for backups: reports a backup that has failed, is overdue or is not consistent.
+//! The health check for backups: reports a backup that has failed, is overdue or is not *consistent*, which means that
+//! it may contain half of a transaction.
 //!
 //! Some problems are visible only to a client with access to the stored backups, for example that their location
 //! belongs to another cluster. `rondo backup` and `rondo restore` report these to a node as a [`Finding`].
+//!
+//! The findings are `Restored` (the data is from another cluster's backup), `Foreign` (the location belongs to another
+//! cluster), `Plain` (an unencrypted backup was written beside encrypted ones) and `Inconsistent`. In `Backups`, `job`
+//! is the backup that this node writes itself, `last` is the record of the last complete one, and `requested` follows
+//! the progress of a running one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,6 +79,7 @@ impl Backups {
         let oldest_event = self.parts.history.oldest_us().map_or(now, Duration::from_micros);
         let cluster_age = uptime.max(now.saturating_sub(oldest_event));
 
+        // The longest time allowed without a backup. Zero means that none is needed.
         let age_max = self.parts.age_max;
         if age_max.is_zero() {
             return None;
@@ -97,6 +104,7 @@ impl Backups {
             }
 
             if self.overdue_backup().is_some() || self.inconsistent_backup().is_some() {
+                // Exchanges the record of the last backup with all members that respond.
                 worker.work(self.clone().exchange_last()).await;
                 tokio::time::sleep(ASK_INTERVAL).await;
             }

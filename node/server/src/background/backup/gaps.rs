@@ -1,8 +1,9 @@
 //! Finds the *gaps* of a backup: the buckets and writes that it will lack.
 //!
-//! A backup continues without the regions that are out of reach, and records what it lacks (B6). Its writer asks for
-//! the gaps first, and then names the absent regions in each request, as `without`. So all partitions lack the same
-//! buckets. A writer of an earlier release names no regions, and so never gets a page that lacks a bucket.
+//! A backup continues without the regions that are out of reach, and records what it lacks (B6). Its *writer*, which is
+//! `rondo backup` or a node, asks for the gaps first, and then names the absent regions in each request, as `without`.
+//! So all partitions lack the same buckets. A writer of an earlier release names no regions, and so never gets a page
+//! that lacks a bucket.
 
 use std::collections::BTreeSet;
 
@@ -68,8 +69,10 @@ fn has_partition_only_in(view: &View, quorums: Quorums, regions: &[String]) -> b
 impl Backups {
     /// What a backup would lack if it began now. `None` in a cluster that has neither regions nor a lost bucket.
     ///
-    /// A [lost bucket](rondo_coordinator::Bucket::is_lost) counts as missing. Otherwise backups of its remains would
-    /// take the place of the older backups that have all its keys, and restoring the remains would reset its counters.
+    /// A [lost bucket](rondo_coordinator::Bucket::is_lost) is one that refuses requests, because a recovery of the
+    /// cluster has given up most copies of some of its registers. It counts as missing. Otherwise backups of its
+    /// remains would take the place of the older backups that have all its keys, and restoring the remains would reset
+    /// its counters.
     pub(super) fn gaps(&self, view: &View) -> Option<Gaps> {
         let mut gaps = self.gaps_of_regions(view);
 
@@ -89,14 +92,17 @@ impl Backups {
 
     /// The gaps that unreachable members cause. `None` in a cluster without regions.
     fn gaps_of_regions(&self, view: &View) -> Option<Gaps> {
+        // `places` are the replica slots that are assigned to regions.
         let has_regions = view.topology().places().first().is_some();
         if !has_regions {
             return None;
         }
 
+        // The other regions that have not responded for some seconds.
         let silent_regions = self.parts.regions.silent();
         let n_max = self.parts.buckets.n_max();
         let is_unreachable = |node| view.liveness(node) == Liveness::Down || is_in(view, &silent_regions, node);
+        // Below this cluster version, members do not understand requests that name absent regions.
         let may_skip_regions = view.cluster_version() >= ClusterVersion::ABSENT_REGIONS;
 
         let mut gaps = Gaps::default();
@@ -114,10 +120,12 @@ impl Backups {
 
     /// Adds the buckets that have a partition whose replicas are all in absent regions.
     fn with_missing_buckets(&self, view: &View, mut gaps: Gaps) -> Gaps {
+        // The buckets that the members have reported to have data.
         let known = self.parts.regions.data();
         let buckets = &self.parts.buckets;
         let mut missing = BTreeSet::new();
 
+        // Buckets with the same `Quorums` have the same replicas, so each such set is checked once.
         for (quorums, names) in buckets.by_quorums(view) {
             if !has_partition_only_in(view, quorums, &gaps.absent_regions) {
                 continue;

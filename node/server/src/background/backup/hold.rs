@@ -5,6 +5,9 @@
 //! - A *pause* lasts while a snapshot is taken, and fails no transaction ([`Backups::wait_for_snapshot`]).
 //! - A *hold* lasts for a whole copy, and lapses unless the backup renews it. A transaction fails if it is held until
 //!   its deadline ([`Backups::admit_transaction`]). Only the command line of release 0.4.0 asks for holds.
+//!
+//! A *snapshot* is the state of all linearizable buckets at a moment when no transaction is half done. The backup
+//! copies those buckets from it, so transactions can continue meanwhile.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

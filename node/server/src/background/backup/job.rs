@@ -4,6 +4,11 @@
 //! of its own, with [`LocalSource`] in place of HTTP requests. The backup always goes to the `backup_target` in the
 //! node's settings. A client cannot name another target, because it could then write anywhere with the node's
 //! permissions.
+//!
+//! The copy fetches each partition in *pages* of rows. It returns a *manifest*, which describes the stored backup and
+//! its *gaps*: what it lacks because regions were out of reach. A *finding* is a problem that it notices with the
+//! stored backups, which this node then shows in its health checks. A backup is *consistent* if it cannot contain half
+//! of a transaction.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -120,6 +125,7 @@ impl Backups {
         let result = contained_call("a backup", || runtime?.block_on(self.write_backup(target, job)));
         let result = result.unwrap_or_else(|panicked| Err(panicked.into()));
 
+        // Clear the progress of the running backup.
         *self.requested.lock() = RequestedPartitions::default();
         *self.job.lock() = match result {
             Ok(()) => JobState::Idle,
@@ -134,6 +140,7 @@ impl Backups {
         let BackupJob { by, must_be_consistent } = job;
 
         let options = self.copy_options().await?;
+        // The verifier checks the earlier backups in the target. `drop` ignores its progress reports.
         let mut verifier = Verifier::new(Arc::new(Target::create(target)?), drop);
         let source = LocalSource { backups: self, finding: Cell::default() };
         let manifest = copy(&source, &mut verifier, options).await?;
@@ -210,6 +217,7 @@ impl Backups {
             }
         }
 
+        // The number of recoveries that the cluster's topology has been through.
         let recoveries = self.view().map_or(0, |view| view.topology().epoch().recovery());
         Definitions { buckets, tokens: Some(tokens), gaps, recoveries }
     }
@@ -243,6 +251,7 @@ struct LocalSource<'a> {
 impl Source for LocalSource<'_> {
     type Error = BackupJobError;
 
+    /// Returns a page, with retries. The unused parameter numbers the partitions that are read at the same time.
     async fn page(&self, _: usize, partition: u16, mut request: PageRequest) -> Result<Bytes, BackupJobError> {
         let began = tokio::time::Instant::now();
         let mut is_first_attempt = true;
@@ -266,14 +275,17 @@ impl Source for LocalSource<'_> {
         }
     }
 
+    /// Makes replicas fetch what the other replicas have, in many partitions at once, before their pages are read.
     async fn survey(&self, request: SurveyRequest) -> Result<Vec<Option<Surveyed>>, BackupJobError> {
         Ok(self.backups.survey(request).await?)
     }
 
+    /// Collects what the members have seen of transactions, which shows whether the backup is consistent.
     async fn marks(&self, request: MarksRequest) -> Result<Option<Marks>, BackupJobError> {
         Ok(self.backups.marks(request).await?)
     }
 
+    /// Serves a request about the snapshot: the state of all linearizable buckets while no transaction is half done.
     async fn snapshot(&self, request: SnapshotRequest) -> Result<SnapshotAnswer, BackupJobError> {
         Ok(self.backups.snapshot(request).await?)
     }
@@ -320,6 +332,7 @@ async fn list_backups(target: String) -> Result<Vec<ListedBackup>, BackupJobErro
     let opened = opening.await.map_err(std::io::Error::other)??;
     let Some(target) = opened? else { return Ok(Vec::new()) };
 
+    // This is the list of the backups in the target, not the cluster's catalogue.
     let catalogue = Catalogue::read(Arc::new(target)).await?;
     let latest = catalogue.backups().iter().rev().take(LISTED_MAX);
     Ok(latest.map(|(name, state)| list_entry(name, state)).collect())
