@@ -10,6 +10,10 @@
 //!
 //! State that a machine must not forget, such as a vote, is on disk before any response that depends on it is sent
 //! (`durable.rs`).
+//!
+//! The *bootstrap record* describes how the cluster was formed. A member's *record* (`NodeInfo`) is what gossip spreads
+//! about it, such as its name and addresses. Each *start* of a node has a number, which the other members remember. A
+//! disk that lacks starts or writes that they remember is an *old copy*, as after a restore from a snapshot.
 
 mod catalogue;
 mod changes;

@@ -6,6 +6,9 @@
 //!
 //! So before the store opens, [`identify`] compares this node's address with the one stored in the directory. If they
 //! may differ, it searches the cluster for a running process with the same id, using a request that changes nothing.
+//!
+//! A member's *record* (`NodeInfo`) is what gossip spreads about it, such as its name and addresses. The *bootstrap
+//! record* describes how the cluster was formed, and has the records of its first members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, UdpSocket};
@@ -32,6 +35,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const ASKED_MAX: usize = 16;
 
 /// Returns the name of this node, or fails if its directory is a copy. `bound` is the address of its peer port.
+///
+/// The name is the one with which the member joined, even if the settings now give another.
 pub(crate) async fn identify(
     files: &Files,
     identity: Identity,
@@ -59,6 +64,7 @@ pub(crate) async fn identify(
     // The clone of a machine advertises the same host name as its original, so only its socket address differs.
     let has_other_socket = last_record.peer_socket.is_some_and(|socket| !is_own_socket(socket, bound));
     // `rondo fork` has made this directory part of a new cluster, in which it has no original.
+    // `NOWHERE` is the placeholder with which `rondo fork` replaces all addresses.
     let is_forked = last_record.peer_addr == NOWHERE;
 
     if !is_forked && (has_moved || has_other_socket) {

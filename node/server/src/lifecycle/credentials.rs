@@ -49,6 +49,9 @@ impl Credentials {
     }
 
     /// The identity with which the node connects to others.
+    ///
+    /// It consists of the node's id, its secrets and certificates, and the versions of the peer protocol that it
+    /// speaks.
     pub(crate) fn identity(&self, node: NodeId) -> Identity {
         let wire = WireVersions { highest: rondo_host::highest_version().0, ..WireVersions::KNOWN };
         Identity::new(node, self.peer_secrets()).with_wire(wire).with_tls(self.tls.clone())
@@ -124,6 +127,7 @@ impl Credentials {
         identity.set_secrets(self.peer_secrets());
         shared.access.tokens.follow_files(&self.access_tokens());
         if let Some(cluster) = identity.cluster() {
+            // Unlike `shared.access.tokens`, this holds no access tokens, but the codec for `Rondo-Context` values.
             shared.tokens.store(self.context_tokens(cluster));
         }
     }

@@ -7,6 +7,9 @@
 //!
 //! `join.rs` asks all members before this node serves. The members that do not respond then are asked when they are
 //! back.
+//!
+//! A page has the rows of such writes, and the ring token at which the next page begins. The store's `peer_disks()`
+//! keeps track of these exchanges. A member has *reported all* once every page of its record is merged here.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -117,6 +120,7 @@ impl DiskRecords {
         let is_old_copy =
             self.store.directory().is_some_and(|directory| directory.starts() != self.store.peer_disks().starts());
         if is_old_copy {
+            // This records durably that the node may have forgotten its votes on the topology and the catalogue.
             self.membership.distrust_disk().await.ok()?;
         }
 
@@ -136,6 +140,8 @@ impl DiskRecords {
             for node in self.other_members(|node| self.is_up_and_has_not_reported(node)) {
                 let Some((_, first_page)) = self.clone().ask_member(node).await else { continue };
 
+                // The store compares what the member remembers of this disk with what the disk has. If the disk lacks
+                // writes that it once had, this node's reads stop counting.
                 let report = DiskReport { sender: None, receiver: first_page.reported };
                 self.store.peer_disks().on_report(node, &report);
                 self.clone().merge_all_pages(node, first_page).await;

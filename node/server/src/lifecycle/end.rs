@@ -3,6 +3,9 @@
 //! For an ordinary stop, the binary calls [`Server::drain`], ends the worker threads, and calls [`Server::close`]. If
 //! [`Server::join`] reports that the node was removed or that its disk is an old copy, the binary instead replaces the
 //! process by a new one on the same ports.
+//!
+//! A disk is an *old copy* if it lacks writes or starts that the other members remember, as after a restore from a
+//! snapshot.
 
 use crate::error::ServerError;
 use crate::lifecycle::reexec::reexec;

@@ -2,6 +2,9 @@
 //!
 //! A copy still has the cluster id and the member addresses of the original, so a node that started on it would contact
 //! the original cluster. The operator therefore runs [`fork`] on each copy first, with the same name for all of them.
+//!
+//! The *bootstrap record* is the file that describes how the cluster was formed: its id, the node that proposed it, and
+//! its first members. A fork changes the id both there and in the directory's own binding to its cluster.
 
 use std::error::Error;
 use std::path::Path;

@@ -1,5 +1,8 @@
 //! Derives from the settings how a starting node presents itself to the others: its own record, and whether and when it
 //! may bootstrap a cluster. The results configure the membership task.
+//!
+//! An *invitation* is a message with which a cluster announces itself at the address of a member that is not up. It
+//! keeps a node that has lost its data directory from bootstrapping a second cluster.
 
 use std::time::Duration;
 
@@ -16,6 +19,7 @@ const INVITATION_WAIT: Duration = Duration::from_secs(2);
 /// The cluster that this node is configured to bootstrap. `None` if it only joins an existing one.
 pub(super) fn bootstrap_options(settings: &Settings) -> Option<BootstrapOptions> {
     let expect = settings.bootstrap_expect?;
+    // `expect` is the number of nodes that form the cluster together.
     Some(BootstrapOptions { expect, partitions: settings.partitions, n: settings.n })
 }
 

@@ -10,6 +10,14 @@
 //! 5. It reports itself as ready.
 //!
 //! Throughout, the node's [`Readiness`] tells the operator what it is waiting for.
+//!
+//! A disk is an *old copy* if it lacks writes or starts that the other members remember, as after a restore from a
+//! snapshot. Step 2 ends in a `StartVerdict`. `Confirmed` means that the disk is up to date. `Unconfirmed` means that
+//! this could not be established, so the node takes a new storage instance. `Stale` means an old copy: the node takes a
+//! new instance, its partitions become untrusted, and it stops voting, because it may have forgotten earlier votes.
+//!
+//! A node that was not among the cluster's first members also fetches the earlier event history after step 3. The task
+//! goes on after step 5, to refill any partition that becomes untrusted later.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -51,6 +59,8 @@ const REFILL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Makes this node a member of its cluster.
 pub(crate) struct Joining {
+    /// The setting `restored`, with which an operator declares that a disk comes from a snapshot. Each restore has a
+    /// *label*, on which the node acts only once.
     pub(crate) restores: Restores,
     pub(crate) credentials: Arc<Credentials>,
     pub(crate) clock: Clock,
@@ -65,6 +75,7 @@ impl Joining {
     pub(crate) async fn run(self, ready: Arc<watch::Sender<Readiness>>) -> Result<Infallible, ServerError> {
         let bootstrap_record = self.wait_for_cluster(&ready).await?;
         self.network.identity().set_cluster(bootstrap_record.cluster);
+        // This is the codec for `Rondo-Context` values, which depends on the cluster's id.
         self.shared.tokens.store(self.credentials.context_tokens(bootstrap_record.cluster));
 
         set_waiting(&ready, "the other members to confirm that its disk is up to date");
@@ -148,6 +159,7 @@ impl Joining {
         }
 
         let starts = self.begin_store(directory, verdict, bootstrap_record.layout.partitions()).await?;
+        // The store needs the N of each bucket, to know of which keys this node is a replica.
         follow_replication(&self.store, &self.shared.buckets.factors());
         disk_records.merge_missing_writes(records).await;
         tracing::info!(cluster = %format_args!("{:032x}", bootstrap_record.cluster), ?verdict, "serving");
@@ -182,6 +194,7 @@ impl Joining {
             verdict = StartVerdict::Unconfirmed;
         }
 
+        // The disk is also stale if an earlier process has ended because gossip knew of a later start of this node.
         Ok(successor::correct_verdict(directory, verdict)?)
     }
 
@@ -223,6 +236,7 @@ impl Joining {
         loop {
             changes.mark_unchanged();
             let published = self.shared.membership.now().clone();
+            // `out_of_reach` has the other members that have not spoken to this node since it started.
             let silent: Vec<_> =
                 published.members.iter().filter(|member| published.out_of_reach.contains(&member.id)).collect();
 

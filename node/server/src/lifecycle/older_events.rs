@@ -22,6 +22,7 @@ pub(crate) async fn inherit(history: EventLog, peers: Arc<PeerControl>, members:
 
 /// Fetches one member's older events page by page, from newer to older. `None` if the member does not respond.
 async fn older_events_of(history: &EventLog, peers: &PeerControl, member: NodeId) -> Option<Vec<Event>> {
+    // Events are numbered in order of time, and a request asks for those before a number.
     let mut before = history.oldest_number();
     let mut older = Vec::new();
 

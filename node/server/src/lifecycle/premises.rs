@@ -42,7 +42,9 @@ impl HostResources {
         let client = listen("clients", settings.client_addr)?;
         let peer = listen("peers", settings.peer_addr)?;
 
+        // The addresses go into a file in the directory, for scripts that start a node with port 0.
         files::publish_addresses(&directory, client.local_addr()?, peer.local_addr()?)?;
+        // This removes the file permissions of other users.
         files::close_to_others(&directory);
         Ok(Self { credentials, directory, client, peer })
     }

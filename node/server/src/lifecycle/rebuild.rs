@@ -3,6 +3,8 @@
 //! An orchestrator stops the next node as soon as this one is ready. So a node that is being refilled, or that replaces
 //! a lost member, stays unready until it has copied its data ([`lacks_data`]). The exception is a node without which
 //! clients could not be served ([`is_needed_by_clients`]). `join.rs` checks both until the data has arrived.
+//!
+//! A member is *lost* once the cluster has given it up with its data. An empty node with the same name can replace it.
 
 use rondo_ring::topology::Role;
 use rondo_ring::{NodeId, Topology, View};
@@ -13,6 +15,7 @@ use crate::observe::overview::Reporter;
 
 /// Whether this node has yet to refill its disk, or to take over from the member that it replaces.
 pub(super) fn lacks_data(store: &Store, view: &View) -> bool {
+    // A partition is *untrusted* from the moment that it may have lost writes until it has been refilled.
     let needs_refill = !store.recovery().untrusted().is_empty();
     needs_refill || is_replacing(view.topology(), view.this())
 }
@@ -43,6 +46,7 @@ pub(super) async fn is_needed_by_clients(reporter: &Reporter, view: &View) -> bo
             continue;
         }
 
+        // This asks the neighbour for the results of its own health checks, which list its untrusted partitions.
         // A neighbour that does not respond is assumed to have its data.
         let findings = reporter.findings_of(view, member.id).await;
         let has_its_data = findings.is_none_or(|findings| findings.untrusted.is_empty());

@@ -62,6 +62,8 @@ pub struct Server {
     pub(super) network: Arc<Network>,
     peers: Arc<PeerControl>,
     /// The metric that counts hedged requests.
+    ///
+    /// A read is *hedged* if it asks an additional replica because another one is late.
     hedged_total: Arc<AtomicU64>,
     /// The elections of leaders for linearizable keys, shared by all worker threads.
     elections: Arc<Elections>,
@@ -161,6 +163,8 @@ impl Server {
             evaluators: Arc::default(),
             bound: opened.bound,
         };
+        // A repair cannot simply copy a linearizable key. It sends a request to the key's leader, and so needs a
+        // driver.
         server.shared.anti_entropy.set_registers(server.new_driver());
 
         server.log_start();
@@ -184,6 +188,7 @@ impl Server {
         let network = self.network.clone();
         let shared = self.shared.clone();
         let new_driver = self.driver_factory();
+        // Each worker thread has its own handler for the requests of other nodes.
         let handlers = Arc::new(PerWorker::new(usize::from(self.settings.worker_threads)));
 
         move || {
@@ -292,8 +297,11 @@ impl Server {
         let shared = &self.shared;
         let SharedServices { workers, membership, buckets, anti_entropy, .. } = &**shared;
         let store = self.local.store();
+        // `pace` slows background work down, so that clients do not have to wait for it.
         let pace = &anti_entropy.pace;
 
+        // A `worker` here is not a worker thread, but the handle through which a loop reports its activity for the
+        // status and the metrics.
         workers.spawn("maintenance", |worker| maintenance::run(store.clone(), membership.clone(), worker));
 
         let delivery = HintDelivery {
@@ -310,18 +318,24 @@ impl Server {
 
         workers.spawn("anti-entropy", |worker| anti_entropy.clone().run(worker));
         workers.spawn("reaping", |worker| shared.stability.clone().run(worker));
+        // Reads all tables, to find damage in rows that no client reads.
         workers.spawn("scrub", |worker| shared.scrubber.clone().run(worker));
         workers.spawn("indexes", |worker| indexes::run(store.clone(), buckets.clone(), pace.clone(), worker));
         workers.spawn("quotas", |worker| shared.usage.clone().run_quotas(pace.clone(), worker));
+        // Repairs replicas that have missed writes for which no hint was kept.
         workers.spawn("omitted-hints", |worker| anti_entropy.clone().make_up_for_omissions(worker));
 
         workers.spawn("regions", |worker| shared.reporter.regions().clone().run(worker));
         workers.spawn("samples", |worker| shared.reporter.clone().run(worker));
+        // Learns of the backups that were made while this node was away.
         workers.spawn("last-backup", |worker| shared.backups.clone().learn_missed(worker));
 
         workers.spawn("fences", |worker| bucket_change::lift_abandoned_fences(shared.clone(), worker));
+        // Converts buckets that already have data to another kind.
         workers.spawn("conversions", |worker| conversion::worker::run(shared.clone(), self.driver_factory(), worker));
+        // Tells the other members where this node's change feeds may lack writes.
         workers.spawn("gaps", |worker| gaps::share(membership.clone(), buckets.clone(), store.clone(), worker));
+        // Saves, for an operator, the writes that no longer fit their bucket because its mode has changed.
         workers.spawn("late-writes", |worker| late_writes::run(self.new_driver(), shared.history.clone(), worker));
         workers.spawn("intents", |worker| intents::sweep(self.new_driver(), worker));
 
@@ -360,6 +374,7 @@ fn conclude_membership(end: ProcessEnd, directory: &DataDirectory) -> Result<Mem
             successor::note(directory, start).map_err(std::io::Error::other)?;
             Ok(MembershipEnd::Outdated)
         }
+        // Another process, at `address`, runs as this node and has started later.
         ProcessEnd::Succeeded { address, start } => {
             if let Err(error) = successor::note(directory, start) {
                 tracing::warn!(%error, "cannot record the later start of this node, so the next start may have \

@@ -10,6 +10,16 @@
 //!
 //! Voters that were restored from old disks can decide editions that lack earlier changes. A node that learns such an
 //! edition keeps the lost bucket modes and token revocations in force as *amendments*, and proposes them again (G25).
+//!
+//! A bucket has a fence while its mode or N changes. So that no write slips past it, this node confirms an edition with
+//! fences only once the client writes that began earlier have ended.
+//!
+//! A cluster below `ClusterVersion::CATALOGUE` has no catalogue, and gossips the same entries in the *registry*. After
+//! the upgrade the catalogue imports them, and is then *complete*.
+//!
+//! The methods of `Member` also use `self.chain`, which is this node's part in the separate chain of decisions on the
+//! topology. `store::<StoredCatalogue>()` begins to write the catalogue's state to disk if it has changed, and
+//! `once_durable` runs a callback when it is there.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -209,6 +219,7 @@ impl Member {
     /// member's catalogue, it must neither serve requests nor pass its own on (G27).
     pub(super) fn lacks_catalogue(&self) -> bool {
         // A node that has served before had the catalogue then.
+        // Every node prepares its transfers for a topology before it first serves, and its disk remembers that.
         if self.task.transfers.has_prepared() {
             return false;
         }
@@ -237,8 +248,10 @@ impl Member {
     pub(super) fn tick_catalogue(&mut self) {
         let this = self.task.this.id;
         let topology = self.chain.decisions.known();
+        // A node is *forgotten* if voters with old disks continue a history in which it has never joined.
         let is_forgotten = self.is_forgotten();
         let silent = self.silent_members_during_edits(topology);
+        // This is the round trip to the farthest member.
         let distance = self.gossip.distances().values().copied().max().unwrap_or_default();
         let down = self.down_members(topology);
         let mut situation = Situation { topology, down, silent, distance, is_serving: self.serving };
@@ -360,6 +373,7 @@ impl Member {
 
         let entries = durable.entries();
         let changed_names = before.and_then(|before| durable.votes.known.changed_since(&before));
+        // `change` updates only the named buckets, whereas `take` replaces all entries in use.
         match changed_names {
             Some(names) => self.task.buckets.change(&entries, &names, &self.task.store),
             None => self.task.buckets.take(&entries, &self.task.store),

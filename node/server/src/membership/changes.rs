@@ -10,6 +10,13 @@
 //!    ([`Member::note_changes`]).
 //!
 //! [`Member::tick_changes`] takes steps 2 and 3.
+//!
+//! These are methods of `Member`, the membership task's state. Its field `chain` is this node's part in the decisions
+//! on the topology. `chain.reports` keeps both the requests made at this node and, on the driver, the members' reports.
+//! `chain.decisions.known()` is the latest decided topology, which can be ahead of `topology()`, the one in force.
+//!
+//! `tick_changes` also does three other periodic jobs. It updates the time that the members agree on, requests a layout
+//! with as many replicas as the buckets need, and checks whether this node's disk can be trusted to have all its votes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -40,6 +47,8 @@ impl Member {
         self.chain.reports.check(view.topology(), &requested.change)?;
         check_liveness(&view, &requested.change)?;
         let pending = self.chain.reports.changes();
+        // No partition may lose a majority of its replicas through this change and the pending ones together.
+        // `buckets.in_force()` is the set of every N that some bucket has.
         view.topology().check_majorities(pending, &requested.change, &self.task.buckets.in_force())?;
 
         tracing::info!(change = ?requested.change, by = requested.by, "a membership change was requested");
@@ -119,6 +128,7 @@ impl Member {
         self.agree_on_time();
 
         let down = self.down_members(&topology);
+        // The members that are `out_of_reach` have not connected to this node since it started.
         let is_reached_by_all = self.out_of_reach().all(|node| down.contains(&node));
         let reported_on_disk = self.members_that_reported_on_disk(&topology);
         let starts = self.task.store.peer_disks().starts();
@@ -126,10 +136,13 @@ impl Member {
 
         self.chain.next_step = now + STEP_INTERVAL;
         self.chain.note_down(&down, now);
+        // A node receives partitions only after it has reported, and writes must be able to reach it from then on. So
+        // its reports begin once all live members have connected to it, or after a time limit.
         if is_reached_by_all || self.chain.has_waited_to_be_reached(now) {
             self.chain.reports_to_driver = true;
         }
 
+        // Just after a start, this node's bucket properties may be outdated, and must not decide the layout.
         let knows_buckets = self.chain.knows_buckets(self.catalogue.as_ref(), now);
         if knows_buckets || self.catalogue.is_none() {
             self.chain.fit_layout_to(self.task.buckets.n_max(), now);
@@ -141,6 +154,7 @@ impl Member {
         if driver == Some(self.task.this.id) {
             facts = self.collect_facts(&topology, report, facts.down, now);
             if knows_buckets {
+                // This adds the N that each bucket is to have.
                 self.task.buckets.add_wanted(self.chain.decisions.known(), &mut facts);
             }
         } else if let Some(driver) = driver {
@@ -163,7 +177,10 @@ impl Member {
         let installed = self.chain.installation.installed;
         let (mut report, expired) = self.chain.reports.report(topology, installed, copied, now);
         report.abstains = !self.chain.decisions.votes();
+        // After a change of N, members *shed* the rows of which they are no longer replicas. This is the last change
+        // for which this node has done so.
         report.shed = self.task.transfers.shed();
+        // A leaving member must not be released while it has hints, or may still get some.
         if self.stays_for_hints() {
             report.wait_for_hints(self.task.this.id);
         }
@@ -234,6 +251,8 @@ impl Member {
         // which of the changes that operator asked for.
         let old_epoch = before.epoch();
         let new_epoch = topology.epoch();
+        // An epoch also counts the cluster's recoveries (`rondo recover`). A higher count is treated like the next
+        // decision.
         let is_next = old_epoch.next_version() == Some(new_epoch) || old_epoch.recovery() < new_epoch.recovery();
         let by = if is_next { topology.requested_by() } else { "" };
 

@@ -110,6 +110,8 @@ impl MemberClocks {
 
         // The unknown clocks could lie on either side of the known ones, so several clocks may be the median of all.
         // Each known clock beyond a majority rules out one more at each end. Without a majority, none is ruled out.
+        // For example, with 5 members the majority is 3. If 3 clocks are known, any of them may be the median. If 4 are
+        // known, only the middle two may be, and if all 5 are known, only the middle one.
         let majority = others.len().div_ceil(2) + 1;
         let knows_majority = origins.len() >= majority;
         let candidates = if knows_majority { &origins[origins.len() - majority..majority] } else { &origins[..] };
@@ -122,6 +124,8 @@ impl MemberClocks {
             reached_us = Some(own_us.min(time_us(earliest, now)));
         }
 
+        // `Own` tells the store to use this machine's clock. `Between` has the earliest and the latest time that may be
+        // right.
         let time = if others.is_empty() {
             ClusterTime::Own
         } else if let Some(confirmed_us) = self.confirmed_us {
@@ -169,6 +173,7 @@ impl Member {
         let store = &self.task.store;
 
         let (time, reached_us) = self.clocks.agree(&others, SystemClock.now_us(), now);
+        // The store drops only values that have expired by this time.
         if let Some(reached_us) = reached_us {
             store.set_agreed_time(reached_us);
         }
@@ -185,6 +190,8 @@ impl Member {
     }
 
     /// Whether this node has no confirmed time, and the cluster version lets it ask for one.
+    ///
+    /// `ClusterVersion::CONFIRMED_TIME` is the first in which members respond to `Message::AskTime`.
     pub(super) fn seeks_time(&self) -> bool {
         self.clocks.confirmed_us.is_none() && self.topology().cluster_version() >= ClusterVersion::CONFIRMED_TIME
     }

@@ -6,6 +6,12 @@
 //!
 //! The directory also has a *format* number, and a release refuses to start on a format that it does not know. This
 //! file raises the format with the cluster version, and while this node has pledged to run no earlier release (G18).
+//!
+//! A member *pledges* before the cluster version rises, and the pledge is stored with its votes. If the upgrade is then
+//! abandoned, the format is lowered again.
+//!
+//! An `AcceptorState` is what a voter stores for Paxos: the latest decided value (`known`), and its votes on the next
+//! one. Its flag `lacks_votes` says that earlier votes may have been lost, so that the node has to abstain.
 
 use std::io;
 use std::path::Path;
@@ -45,6 +51,9 @@ const ADDRESSES: &str = "addresses.json";
 pub(crate) struct Files {
     directory: Arc<DataDirectory>,
     /// The bootstrap state on disk. Most steps of the state machine do not change it, and then nothing is written.
+    ///
+    /// It is `Free` without a cluster, `Accepted` once this node has made or accepted a proposal to form one, and
+    /// `Formed` once it is a member.
     bootstrap_state: BootstrapState,
     /// The topology and this node's votes on disk. `None` if the node has never voted.
     topology: Option<AcceptorState<Topology>>,
@@ -269,6 +278,9 @@ impl Files {
     }
 
     /// Notes that other nodes have all data of this one. See [`DataDirectory::note_handed_over`].
+    ///
+    /// The folder in which the data is set aside then does not replace an earlier one, which may have the only copies
+    /// of some writes.
     pub(crate) fn note_handed_over(&self) -> Result<(), DirectoryError> {
         self.directory.note_handed_over()
     }

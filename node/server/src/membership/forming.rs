@@ -3,6 +3,9 @@
 //! In this state only the bootstrap state machine runs (`task.rs`). It bootstraps a new cluster or joins an existing
 //! one. As soon as the cluster's bootstrap record is on disk, [`Forming::into_member`] creates the task's second state.
 //! A member that restarts already has that record, and takes this step at once.
+//!
+//! The *bootstrap record* describes how the cluster was formed. A member's *record* (`NodeInfo`) is what gossip spreads
+//! about it, such as its name and addresses.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -37,6 +40,7 @@ pub(super) struct Forming {
 
 impl Forming {
     pub(super) fn on_event(&mut self, event: MembershipEvent) {
+        // The bootstrap state machine consumes its own events, and returns the others.
         let Some(event) = self.task.offer_to_bootstrap(event) else { return };
         match event {
             MembershipEvent::Message { reply, .. } => {
@@ -72,6 +76,8 @@ impl Forming {
         let records = newest_records(&bootstrap_record, remembered, &chain.in_force);
         task.network.addresses(&records);
 
+        // The bucket properties and access tokens come into force from the stored registry. If there is a catalogue,
+        // `begin_catalogue` below replaces them. The N of the bootstrap applies, even if this node's setting differs.
         task.buckets.follow(bootstrap_record.layout.n());
         task.buckets.take(&registry, &task.store);
         task.access.take(&registry);

@@ -6,6 +6,8 @@
 //!
 //! An *echo* is a large message that a peer sends back. It shows whether the network path to that peer loses large
 //! packets.
+//!
+//! A *probe* is a request that measures a peer. A path that loses large packets is *narrow*.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -51,12 +53,12 @@ impl NodeHealth {
         *self.totals.lock() = Some(totals);
     }
 
-    /// See [`OwnTimes::total_pause`].
+    /// The total time for which the process has been paused.
     pub(crate) fn total_pause(&self) -> Duration {
         self.own_times.total_pause()
     }
 
-    /// See [`OwnTimes::longest_transit`].
+    /// The longest that a client's request may have been on its way, including any wait while this process was paused.
     pub(crate) fn longest_transit(&self) -> Duration {
         self.own_times.longest_transit()
     }
@@ -122,6 +124,7 @@ impl HealthDriver {
             self.carry_out(action);
         }
 
+        // A flag in this node's messages tells the peers whether its disk is stuck.
         let is_stuck = verdict.routing.stuck.contains(&sample.this);
         self.sampler.announce_stuck(is_stuck);
         self.publish(verdict);

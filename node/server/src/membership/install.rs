@@ -9,6 +9,12 @@
 //!    reports that to the voters.
 //!
 //! The first topology that a process puts in force makes it serve requests.
+//!
+//! Before that, a starting node waits briefly to learn the cluster's topology, catalogue and time. Meanwhile it only
+//! *follows* new topologies: it uses their members, but takes none of steps 2 to 4.
+//!
+//! These are methods of `Member`, the membership task's state. Its field `chain` is this node's part in the decisions
+//! on the topology, and has both the topology on disk (`durable()`) and the one in force.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,6 +115,7 @@ impl Member {
     fn prepare(&self, topology: Arc<Topology>) {
         let transfers = self.task.transfers.clone();
         let events = self.task.events.clone();
+        // This is the smallest N of the buckets whose N has never changed.
         let n_min = self.task.buckets.never_resized().pop_first().unwrap_or(topology.n());
 
         rondo_host::spawn(async move {
@@ -149,9 +156,11 @@ impl Member {
         if is_first {
             self.note_first_topology();
         }
+        // This notices whether the topology asks this node to leave.
         self.note_own_role(&before);
 
         self.serving = true;
+        // Gossip announces that this node now serves, with its storage instance and the number of its start.
         if is_first && let Some(start) = &self.start {
             self.gossip.begin(start.instance.0, start.counter);
         }
@@ -207,6 +216,7 @@ impl Member {
     fn raise_fences(&mut self) {
         let topology = &self.chain.in_force;
         let this = self.task.this.id;
+        // The store's bookkeeping for reaping needs this node's replica slot in each partition.
         self.task.store.stability().follow_places(topology.places_of(this));
 
         let partitions = (0..topology.current().partitions().get()).map(PartitionId);

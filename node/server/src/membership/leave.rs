@@ -9,6 +9,9 @@
 //!   as a new node.
 //! - The node was *forgotten*: voters that were restored from old disks continue a history in which it never joined.
 //!   No member has copied its rows, so it hands them over before it restarts as a new node (G26).
+//!
+//! A member's `Role` in the topology is `Normal`, `Leaving` while it hands over its partitions, or `Lost` once it has
+//! been given up. A node that restarts while it is still `Leaving` asks the voters to let it stay.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -113,6 +116,7 @@ impl Member {
     fn close_hints_if_departing(&self) -> bool {
         let topology = self.topology();
         let this = self.task.this.id;
+        // A slot of `None` means that reads of the partition do not go to this node.
         let has_handed_over = self.is_leaving() && topology.places_of(this).all(|(_, slot)| slot.is_none());
         let has_left = self.departure.is_asked_to_leave && topology.member(this).is_none();
         let is_closed_permanently = has_handed_over || has_left;
@@ -158,6 +162,7 @@ impl Member {
 
     /// Whether this node has passed on all rows and hints that the cluster still wants from it.
     fn has_handed_over_everything(&self) -> bool {
+        // `has_left` says that this node has no rows left of partitions that now belong to others.
         let are_rows_done = self.is_given_up() || self.task.transfers.has_left(self.topology().epoch());
         if !are_rows_done {
             return false;

@@ -8,6 +8,10 @@
 //! The result is the [`Published`] state, above all the [`View`] by which coordinators route requests.
 //!
 //! A member's *record* ([`NodeInfo`]) is what gossip spreads about it, such as its name and addresses.
+//!
+//! This file also invites absent members back, stores the members' records, and writes to the event history when a
+//! member goes down or returns. Each event goes to the bootstrap state machine first, which consumes those that concern
+//! the forming of a cluster.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -44,7 +48,9 @@ const FIRST_RECORD_MAX: Duration = Duration::from_secs(10);
 
 /// The state machines of a node that belongs to a cluster.
 pub(super) struct Member {
+    /// The handles to the rest of the node, and the bootstrap state machine.
     pub(super) task: Task,
+    /// The record of how the cluster was formed.
     pub(super) bootstrap_record: Arc<BootstrapRecord>,
     pub(super) gossip: Gossip,
     /// This node's part in the chain of decisions on the topology.
@@ -60,7 +66,9 @@ pub(super) struct Member {
     pub(super) start: Option<Start>,
     /// Whether this node takes requests.
     pub(super) serving: bool,
+    /// The wall clocks that the other members have reported.
     pub(super) clocks: MemberClocks,
+    /// How far this node has come in leaving the cluster.
     pub(super) departure: Departure,
     /// Why this process has to end, if it has to.
     pub(super) end: Option<ProcessEnd>,
@@ -159,6 +167,7 @@ impl Member {
         self.tick_catalogue();
         self.carry_out_gossip();
 
+        // This begins to write the registry to disk, if it has changed.
         self.store::<RegistrySnapshot>();
         self.save_members();
         self.refresh_view();
@@ -216,6 +225,7 @@ impl Member {
         }
 
         let changed_members = self.gossip.take_changed();
+        // These are entries of the registry that other nodes have sent.
         let incoming_entries = self.gossip.take_incoming();
 
         let others = changed_members.iter().filter(|&&node| node != self.task.this.id);
@@ -235,6 +245,8 @@ impl Member {
     }
 
     /// Lets this node serve as soon as it has installed a topology. Until then, the store refuses every operation.
+    ///
+    /// `starts` is the disk's history of starts, as it was when the node checked whether the disk is an old copy.
     pub(super) fn serve(&mut self, start: Start, starts: StartHistory) {
         self.start = Some(start);
         self.chain.allow_serving(starts, self.now());
@@ -356,6 +368,7 @@ impl Member {
         let mut members = self.gossip.members().infos();
         members.sort_by(|a, b| a.name.cmp(&b.name));
 
+        // A node *lacks votes* if its disk is an old copy that may have forgotten how it voted.
         let lacks_topology_votes = self.chain.decisions.state().lacks_votes;
         let lacks_catalogue_votes =
             self.catalogue.as_ref().is_some_and(|catalogue| catalogue.machine.state().lacks_votes);

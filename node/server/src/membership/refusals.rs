@@ -55,6 +55,7 @@ pub(crate) fn check_liveness(view: &View, change: &Change) -> Result<(), ChangeE
                 return Err(ChangeError::Down { name: member.name.clone() });
             }
         }
+        // New replica slots are refused while members on which the change depends are down.
         Change::Regions(slots) => {
             let down = topology.members().iter().map(|member| member.id).filter(is_down).collect();
             topology.check_reach(slots, &down)?;

@@ -6,6 +6,10 @@
 //! A change comes from a client ([`Member::edit_registry`]) or from another node ([`Member::merge_registry_entries`]).
 //! It is on this node's disk before it takes effect here and is passed on. Only the revocation of a token takes effect
 //! at once.
+//!
+//! Gossip keeps the registry that is on disk, and `RegistryState` the newest one. `store` and `once_durable` begin a
+//! write on the file thread, by calling the `Durable` methods at the end of this file. `once_durable` also runs a
+//! callback when the write has ended.
 
 use std::collections::BTreeSet;
 
@@ -156,9 +160,11 @@ impl Durable<Member> for RegistrySnapshot {
             return;
         }
 
+        // Each `take` replaces the bucket properties or the tokens that requests use.
         member.task.buckets.take(&registry, &member.task.store);
         member.task.access.take(&registry);
 
+        // Changes from peers travel with the next exchanges. Those from this node's clients go to some members at once.
         member.gossip.adopt(registry.clone(), changed.from_peers.into_iter().collect());
         member.gossip.publish(registry, changed.from_clients);
     }

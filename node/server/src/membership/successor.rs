@@ -48,6 +48,7 @@ pub(crate) fn correct_verdict(
     }
 }
 
+/// `Stale` means that the disk is an old copy. The node then numbers its start above `highest_seen`.
 fn corrected(successor_start: u64, own_start: u64, verdict: StartVerdict) -> StartVerdict {
     match verdict {
         StartVerdict::Stale { highest_seen } => StartVerdict::Stale { highest_seen: highest_seen.max(successor_start) },

@@ -3,6 +3,10 @@
 //! [`Task`] holds the handles to the rest of the node, and drives the bootstrap state machine, which forms a new
 //! cluster or joins an existing one. Every event is offered to that machine first ([`Task::offer_to_bootstrap`]). A
 //! member still needs it, to respond to initial members that are late and to nodes that look for a cluster.
+//!
+//! The machine's state must be on disk before a message that depends on it is sent. `store::<BootstrapState>()` begins
+//! a write on the file thread if the state has changed, and `once_durable` also runs a callback when the write has
+//! ended. Both use the two trait implementations below.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -176,6 +180,7 @@ impl Durable<Task> for BootstrapState {
         let state = task.bootstrap_writes.changed(task.bootstrap.state())?;
 
         // A node that joins stores its admission with the write that makes it a member, and never again.
+        // The *admission* is the response that let it join, with the topology and the members' records.
         let is_member = task.bootstrap_record().is_some();
         let admission = if is_member { None } else { task.bootstrap.admission().cloned() };
 

@@ -10,6 +10,15 @@
 //! changes nothing.
 //!
 //! The submodule `catching_up` covers what a starting node asks and waits for, and `recovery` covers `rondo recover`.
+//!
+//! A *recovery* is a decision that all remaining members make together, because a majority of the voters is lost. The
+//! *driver* is the one voter that proposes ordinary changes, from the reports that the members send it.
+//!
+//! This file also keeps the layout as *wide* as the buckets need: it must list as many replicas for each partition as
+//! the greatest N.
+//!
+//! `store::<Votes>()` begins to write the votes to disk if they have changed, and `once_durable` also runs a callback
+//! when they are there.
 
 mod catching_up;
 mod recovery;
@@ -59,6 +68,7 @@ pub(super) struct TopologyChain {
     writes: Writes<Votes, Member>,
     /// The topology that this node uses. It can be behind the latest one that `decisions` knows.
     pub(super) in_force: Arc<Topology>,
+    /// How far this node has come in putting the latest topology into force.
     pub(super) installation: Installation,
 
     /// The requested changes and the progress of moving partitions, as this node and the others report them.
@@ -189,6 +199,7 @@ impl TopologyChain {
             }
         }
 
+        // The disk is confirmed once all members that are not down have reported, including a majority of the voters.
         if self.decisions.have_enough_reported(reported, &self.down) {
             self.decisions.confirm_disk();
             if let Some(catalogue) = catalogue {

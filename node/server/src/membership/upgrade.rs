@@ -6,6 +6,10 @@
 //! possible, and later *finish* the upgrade (G19).
 //!
 //! The membership task calls [`Member::tick_upgrade`] on every tick while this node serves requests.
+//!
+//! The state machine's `Stage` is `Waiting` while obstacles keep the version from rising, and `Finished` once the
+//! cluster has the highest version that this release supports. A `Question` is its request to a member about that
+//! member's release, or for its pledge.
 
 use std::time::Duration;
 
@@ -166,6 +170,7 @@ impl Member {
         if matches!(stage, Stage::Finished) {
             return Some(Ok(()));
         }
+        // `is_ordered` says that the operator's command to finish is still being carried out.
         if self.upgrade.machine.is_ordered() || self.is_version_on_its_way() {
             return None;
         }

@@ -9,6 +9,9 @@
 //! 3. It compares the present layout with the final one (`forecast/growth.rs`), with the proposal and without it.
 //!
 //! The estimate can be wrong, so each store also limits its copies itself.
+//!
+//! A `BucketClass` stands for the buckets that agree in three values of N: the one with which their data is stored now
+//! (`held`), the one in the catalogue (`requested`), and the one with the proposal (`proposed`).
 
 mod growth;
 mod own;
@@ -233,6 +236,7 @@ impl Forecaster {
         let engine = self.parts.store.status().engine;
         DiskSpace {
             data_bytes: engine.data_bytes(),
+            // This is the part of the data that belongs to partitions that are still being copied.
             arrived_bytes: self.parts.transfers.machine.lock().merged_bytes(),
             room_bytes: self.parts.store.copy_room_bytes(),
         }
@@ -271,6 +275,7 @@ impl Forecaster {
 
         for (name, bytes) in self.bucket_bytes(count).await.iter() {
             let bucket = buckets.get(name);
+            // The topology derives the N in force from the N with which the bucket began.
             let held = view.replication(name, bucket.first_n());
             let class = BucketClass { held, requested: bucket.n, proposed: proposal.n_of(name, &bucket) };
             *weights.entry(class).or_default() += *bytes as f64;

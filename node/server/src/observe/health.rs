@@ -8,6 +8,9 @@
 //!    submodules contribute one kind of problem.
 //! 2. It derives the health from the replicas that each partition has left, and from that list.
 //! 3. It turns the problems into text (`health/advice.rs`).
+//!
+//! Two terms recur. A `QuorumGroup` is a set of buckets with the same replicas, R and W, and has nothing to do with
+//! groups of keys. A member's `Backlog` is the writes that it lacks although it responds to requests.
 
 mod absence;
 mod advice;
@@ -93,8 +96,10 @@ pub struct Observer<'a> {
 
 /// The state of the members, partitions and regions, from which the problems are derived.
 struct Observations {
+    /// Which regions can reach each other.
     links: RegionLinks,
     partitions: Partitions,
+    /// Which buckets have requests that fail.
     quorums: QuorumAssessment,
     /// The writes that each member lacks, for the members that are behind.
     backlogs: BTreeMap<NodeId, Backlog>,
@@ -127,6 +132,7 @@ impl Observer<'_> {
             epoch: topology.epoch().0,
             voters: member_list::voters(&view),
             recoveries: topology.epoch().recovery(),
+            // `Buckets::OTHERS` stands for all buckets that the catalogue does not list, so this is the default N.
             n: self.buckets.get(Buckets::OTHERS).n.get(),
             insecure: self.insecure.iter().map(ToString::to_string).collect(),
             moving: topology.next().is_some() || topology.is_resizing(),
@@ -175,12 +181,15 @@ impl Observer<'_> {
         // Regions and members that are missing.
         let mut problems = Vec::from_iter(observed.regions.iter().filter_map(regions::problem));
         problems.extend(members_check::all_disks_slow(&observed.members));
+        // This is what the operator should do if the members that are down never return: remove them, replace them, or
+        // recover the cluster.
         let way_out = WayOut::of(view, &Writes::of(self, view), findings);
         problems.extend(absence::member_problems(view, way_out, |node| self.is_failing(node)));
         problems.extend(observed.links.problems());
 
         // Buckets whose requests fail.
         problems.extend(observed.quorums.problems.iter().cloned());
+        // These are linearizable buckets that have lost a majority of some key's replicas in a recovery.
         problems.extend(losses::problems(self.buckets, view));
         problems.extend(conversions::problems(self.buckets));
 

@@ -8,6 +8,10 @@
 //!   own result, and combines them. A member that does not respond within a second is left out.
 //!
 //! The submodules add further subjects to both sides, such as health checks, drains and the copies of a key.
+//!
+//! A *sample* is one second's reading of the node's counters. Its *vitals* say how the process and the disk have
+//! performed: CPU time, pauses and syncs. A *tally* counts the operations of one worker thread between two samples. The
+//! node's *findings* are the results of the health checks that it makes of itself.
 
 mod checks;
 mod collection;
@@ -123,8 +127,11 @@ pub(crate) struct Reporter {
     collected: tokio::sync::Mutex<Option<(Now, Arc<Reports>)>>,
     /// Limits the number of keys whose copies are collected at the same time.
     inspections: Semaphore,
+    /// What the health checks remember from one call to the next.
     checks: checks::Checks,
+    /// The machines on which this node and the other members of its region run.
     machines: machines::Machines,
+    /// The storage instances that members have used, each with the member's name.
     writers: writers::Writers,
 }
 
@@ -176,6 +183,8 @@ impl Reporter {
 
     /// Starts the background work whose results the checks and the status read later.
     fn start_due_surveys(&self) {
+        // The first call looks for groups of keys that are far too large. The second estimates the disk space that this
+        // node lacks for a move.
         self.parts.usage.survey_if_due();
         self.parts.forecaster.look_ahead();
 
@@ -223,6 +232,7 @@ impl Reporter {
             },
             memory_bytes: rondo_metrics::resident_bytes(),
             hints: store.hints,
+            // The partitions that wait for a refill.
             untrusted: store.untrusted_partitions as u64,
             repair_peers: repair.peers.len() as u64,
             repair_peers_out_of_sync: repair.peers.iter().filter(|(_, peer)| !peer.in_sync).count() as u64,
@@ -240,6 +250,7 @@ impl Reporter {
             is_drained: self.parts.membership.drain.is_drained(),
             reaping_age,
             reaping_interval,
+            // The part of a running backup that goes through this node.
             backup: self.parts.backups.share(),
             peers: self.peer_reports(),
             ..sampled
@@ -271,23 +282,31 @@ impl Reporter {
     pub(crate) async fn answer(&self, local: &LocalStore, question: Question) -> Vec<u8> {
         match question {
             Question::Report => encode(&self.report()),
+            // The busiest keys and access tokens.
             Question::Hot => encode(&self.samples.lock().hottest()),
+            // The client requests of the last hour, in steps of time.
             Question::History => encode(&self.history.lock().steps()),
             Question::Vitals => encode(&self.history.lock().vitals()),
 
             // A node that is starting has not checked its disk yet. If it responded, it would count as a sound replica.
             Question::Checks | Question::Problems if self.view().is_none() => Vec::new(),
+            // The findings: as text below cluster version 11, and as values from then on.
             Question::Checks => encode(&self.findings().worded()),
             Question::Problems => encode(&self.findings().report()),
 
             Question::Machine => encode(&self.machines.own()),
             Question::Writers(instances) => encode(&self.known_writers(&instances)),
+            // How many seconds each other region is behind this node.
             Question::Lags => encode(&self.lags()),
+            // The buckets that have data on this disk.
             Question::Holdings => encode(&self.parts.regions.holdings(self.parts.node)),
+            // The regions that do not respond to this node, and the partitions that it can serve without them.
             Question::Reach => encode(&self.reach()),
+            // The replicas that lack writes, as far as this node knows.
             Question::Backlogs => encode(&self.parts.anti_entropy.backlog_report()),
             Question::DiskSpace => encode(&self.parts.forecaster.own_disk()),
 
+            // What this disk holds of one key. The bounded form limits the size of the row that is sent.
             Question::Copy(row) => match Key::from_row(row) {
                 Ok(key) => encode(&read_copy(local, key).await),
                 Err(_) => Vec::new(),
@@ -301,6 +320,7 @@ impl Reporter {
                 self.on_drain(&drain);
                 encode(&true)
             }
+            // A drain that ends by itself unless the request is repeated.
             Question::ProvisionalDrain(is_drained) => encode(&self.on_provisional_drain(is_drained)),
         }
     }
@@ -353,6 +373,7 @@ impl Overview<'_> {
         T: DeserializeOwned + Send + 'static,
     {
         let mut histories = BTreeMap::new();
+        // This is version 7, the first in which members respond to such requests.
         if view.cluster_version() >= ClusterVersion::UPGRADES {
             histories = self.ask(view, others(view), question).await;
         }

@@ -64,6 +64,7 @@ pub(super) struct CoreParts {
     pub(super) peers: Arc<PeerControl>,
     buckets: Arc<Buckets>,
     transfers: Arc<TransferTable>,
+    /// The events that operators see, such as joins and failures.
     history: EventLog,
     membership: Membership,
 }
@@ -163,6 +164,7 @@ impl CoreParts {
         Ok(Access {
             tokens: self.access_tokens.clone(),
             requires_tokens: settings.requires_tokens(),
+            // The protections that these settings do without.
             given_up: settings.given_up(),
             audit: AuditLog::open(self.directory.path(), &settings.name)?,
             membership: self.membership.clone(),
@@ -171,6 +173,7 @@ impl CoreParts {
         })
     }
 
+    /// Estimates whether the members' disks have room for a move of data.
     fn create_admin(&self, forecaster: Arc<Forecaster>) -> Admin {
         Admin {
             node: self.directory.node(),
@@ -188,6 +191,7 @@ fn create_network(opened: &OpenedNode, settings: &Settings, directory: &DataDire
     let identity = Arc::new(opened.credentials.identity(directory.node()));
 
     let timeout_min = settings.peer_timeout_min();
+    // The *failover delay* is the time after which a request abandons a node that has stopped responding.
     let failover_delay_min = settings.coordinator.failover_delay_min().max(timeout_min / FAILOVER_DELAY_DIVISOR);
     let options = PeerOptions { failover_delay_min, ..PeerOptions::default() }
         .with_queues_of(settings.engine.queue_bytes as usize)
@@ -202,14 +206,19 @@ fn create_network(opened: &OpenedNode, settings: &Settings, directory: &DataDire
 /// The parts that repair, back up and report on the node.
 pub(super) struct BackgroundParts {
     anti_entropy: Arc<AntiEntropy>,
+    /// Agrees with the other replicas on which deleted and expired objects may be reaped.
     stability: Arc<StabilityDriver>,
+    /// Reads all tables in the background, to find damage.
     scrubber: Arc<Scrubber>,
     /// The metric that counts hedged requests.
+    ///
+    /// A read is *hedged* if it asks an additional replica because another one is late.
     pub(super) hedged_total: Arc<AtomicU64>,
     usage: Arc<UsageCounter>,
     backups: Arc<Backups>,
     transactions: Arc<Transactions>,
     forecaster: Arc<Forecaster>,
+    /// Runs this node's health checks, and reports its state to other nodes.
     reporter: Arc<Reporter>,
 }
 
@@ -308,6 +317,7 @@ pub(super) fn share_services(
         history: history.clone(),
         watches,
         scrubber: background.scrubber,
+        // The codec for `Rondo-Context` values. It is set once the cluster's id is known.
         tokens: ArcSwapOption::empty(),
         readiness,
         is_cut_off: false.into(),

@@ -3,6 +3,10 @@
 //! The node may have missed many decisions, and may even have been removed. So it asks other members for the latest
 //! topology, and waits for their responses before it serves requests or acts on what it knows. The waits are short,
 //! because the other members may be down. Each counts from the moment at which the node has checked its disk.
+//!
+//! The methods use these fields of `TopologyChain`: `in_force` is the topology that this node uses,
+//! `able_to_serve_since` is when it checked its disk, and `informants` are the nodes that have responded about the
+//! topology.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

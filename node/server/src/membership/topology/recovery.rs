@@ -5,6 +5,8 @@
 //! 3. The catalogue, which has its own voters, follows the new topology (G23).
 //!
 //! The operator gets a response only after step 3, because all remaining members have to stay up until then.
+//!
+//! Between the steps, the recovery waits in `chain.proposed_recovery` and then in `chain.decided_recovery`.
 
 use std::collections::BTreeSet;
 

@@ -3,6 +3,9 @@
 //! A hash spreads the keys, so all partitions count as equally large. [`PartitionSizes::new`] derives their size from
 //! the data on the disks. [`PartitionSizes::growth`] then compares the present replicas of each with its final ones,
 //! and adds up what each member receives and gives up.
+//!
+//! A *resize* is a change of a bucket's N. While one is under way, the bucket's `Replication` has both the N `before`
+//! and the N `after`. A partition's `read_set` has the replicas that reads ask, and so those that have its data now.
 
 use std::collections::BTreeMap;
 
@@ -79,6 +82,8 @@ impl<'a> PartitionSizes<'a> {
 
         // The partitions that a member is still copying were not counted above, so their data is left out here too.
         let held_bytes: u64 = disks.values().map(|disk| disk.data_bytes.saturating_sub(disk.arrived_bytes)).sum();
+        // For example, take a single class of weight 1, and 64 partitions with 3 replicas each on known disks.
+        // `held_weight` is then 192, and one replica of one partition gets 1/192 of `held_bytes`.
         let bytes_per_weight = if held_weight > 0.0 { held_bytes as f64 / held_weight } else { 0.0 };
 
         let partition_bytes = weights.into_iter().map(|(class, weight)| (class, weight * bytes_per_weight)).collect();

@@ -5,6 +5,9 @@
 //! - Members are down, and this node might have no room for its share of their data if they were removed.
 //!
 //! An estimate has to ask the other members, so it is made in the background, and the checks read the last result.
+//!
+//! *Copies* are the rows that moves and repairs bring to this node. Its *room* is the number of bytes that they may add
+//! before they take the space that is kept for clients.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -89,6 +92,7 @@ impl Forecaster {
         if !occasion.absent.is_empty() {
             let removals = occasion.absent.iter().copied().map(Change::Remove).collect();
             let forecast = self.forecast(view, Proposal::of_members(removals), Count::Recent).await;
+            // `worse_off` has the members that would lack more room with the removals than without them.
             if forecast.worse_off.contains(&this) {
                 outlook.missing_for_removal = forecast.members[&this].missing_bytes;
             }

@@ -64,6 +64,7 @@ pub(super) fn replication_problems<'a>(
     buckets: impl Iterator<Item = (&'a str, &'a Bucket)>,
 ) -> Vec<Problem> {
     let replicas_max = topology.replicas_max();
+    // `places` are the replica slots. `Room` says what limits N: their number, or that of the members.
     let has_regions = !topology.places().is_empty();
     let room = if has_regions { Room::Slots(replicas_max) } else { Room::Members(replicas_max) };
 

@@ -3,6 +3,9 @@
 //! The status describes the problems in three ways. The *verdict* sums up the cluster in a sentence or two. The
 //! *reasons* say why it is not healthy. The *advice* lists each problem with its remedy. The text depends on the
 //! [`Audience`], because a client may not be allowed to know the names of some buckets, keys and access tokens.
+//!
+//! A `Check` is the category under which a problem is reported, such as a slow disk. The advice leaves out a problem
+//! that is only a *symptom* of another one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -156,6 +159,7 @@ fn is_symptom(cluster: &Cluster, problem: &Problem, all: &[Problem]) -> bool {
 /// Whether a problem is a network fault that explains why a member is out of reach.
 fn cuts_off(problem: &Problem, member: &str) -> bool {
     match problem {
+        // A *narrow* path is one that loses large packets.
         Problem::NarrowPath { peer } => peer == member,
         // An isolated member reaches no other member.
         Problem::Isolated { .. } => true,
@@ -212,6 +216,7 @@ pub(super) fn verdict(cluster: &Cluster, down: usize, members: usize, do_default
 fn degradation(cluster: &Cluster, down: usize, members: usize) -> String {
     let nodes = counted(members, "node", "nodes");
     let verb = agreeing(down, "is", "are");
+    // `all_owners` counts the partitions that have all their replicas.
     let is_under_replicated = cluster.partitions.all_owners < cluster.partitions.total;
 
     match (down, is_under_replicated) {

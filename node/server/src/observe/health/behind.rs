@@ -3,6 +3,8 @@
 //! A [`Backlog`] describes the writes that one member lacks, as far as one node knows, for example from the hints that
 //! it keeps. This file adds up the backlogs that all members report. The status of the cluster and the rule for
 //! stopping a member both use the result.
+//!
+//! `Findings` are the results of the checks that a member makes of itself, and include the backlogs that it knows of.
 
 use std::collections::BTreeMap;
 
@@ -25,6 +27,7 @@ pub(super) fn backlogs(view: &View, findings: &BTreeMap<NodeId, Findings>) -> BT
         }
     }
 
+    // A member that can store nothing, for example because its disk is full, cannot be catching up.
     for (node, backlog) in &mut by_member {
         if findings.get(node).is_some_and(Findings::stores_nothing) {
             backlog.is_catching_up = false;

@@ -19,6 +19,7 @@ pub(super) fn problems(buckets: &Buckets) -> Vec<Problem> {
         }
 
         let is_filling = conversion.step == ConversionStep::Filling;
+        // `copied` counts the keys in the staging bucket, and `written` those that are back in the bucket itself.
         problems.push(Problem::BucketConverting {
             bucket,
             copied: conversion.copied.keys,

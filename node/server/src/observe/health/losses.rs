@@ -1,5 +1,7 @@
 //! Finds the *lost* buckets, for the status of the cluster. A linearizable bucket is lost if a recovery has given up a
 //! majority of the replicas of some of its keys. It then refuses requests.
+//!
+//! A *recovery* (`rondo recover`) continues the cluster without members that are permanently lost.
 
 use rondo_ring::View;
 

@@ -23,6 +23,7 @@ pub(super) fn voters(view: &View) -> Vec<String> {
 /// Describes each member. `infos` has what the nodes gossip about themselves. Members that were declared lost, and
 /// nodes that have not joined yet, are left out.
 pub(super) fn members(infos: &[NodeInfo], view: &View, is_failing: impl Fn(NodeId) -> bool) -> Vec<Member> {
+    // `goal` is the layout after all moves have ended.
     let partitions_of = |node| view.topology().goal().owned_partitions(node);
     let all_replicas: usize = view.topology().members().iter().map(|member| partitions_of(member.id)).sum();
 

@@ -46,6 +46,7 @@ pub(super) fn reaping_delays(status: &ReapingStatus, view: &View) -> Vec<Problem
 
 /// A problem for each member whose reads do not count in some partitions until it has been refilled.
 pub(super) fn awaiting_refill(view: &View, findings: &BTreeMap<NodeId, Findings>) -> Vec<Problem> {
+    // `untrusted` lists the partitions in which a member waits for a refill. `present` leaves out lost members.
     let waiting = findings.iter().filter(|(_, found)| !found.untrusted.is_empty());
     let members = waiting.filter_map(|(node, _)| present(view, *node));
     members.map(|member| Problem::AwaitsRefill { member: member.name.clone() }).collect()

@@ -3,6 +3,13 @@
 //! Every bucket is evaluated with its own replicas, R and W. Buckets that agree in these form a [`QuorumGroup`], and
 //! are evaluated once. [`UsableMembers`] knows which members can serve reads and writes. It counts them with the same
 //! [`Quorum`] type as the coordinator does for a real request.
+//!
+//! A `Quorums` value holds those properties of a bucket: its N, R and W, and whether it is sloppy or linearizable. A
+//! partition's `read_set` has the replicas that reads ask. A member's `Findings` are the results of the checks that it
+//! makes of itself.
+//!
+//! Requests fail for one of three `Shortage`s. `Readers` means that too few replicas respond and have the data.
+//! `Writers` means that too few respond for a write. `Disks` means that too few can store a write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,6 +66,8 @@ impl QuorumGroup {
 
         let buckets_with_data = known_data.buckets().into_iter();
         let quorums_with_data = BTreeSet::from_iter(buckets_with_data.map(|name| buckets.quorums(view, name)));
+        // `known_data` has the buckets of which members have reported data. If too few replicas have reported (`covers`
+        // is false), there may be more such buckets.
         let may_have_data = |quorums| quorums_with_data.contains(&quorums) || !known_data.covers(view, quorums);
 
         let mut groups = Vec::new();
@@ -203,6 +212,7 @@ impl<'a> UsableMembers<'a> {
     /// Whether the layout assigns N replicas to a partition, which it cannot do in a cluster that is too small.
     fn has_n_replicas(&self, quorums: Quorums, partition: PartitionId) -> bool {
         let placement = quorums.placement(self.view, partition);
+        // While a bucket's N changes, the partition's phase in the move decides whether reads use the old or the new N.
         let (read_n, _) = placement.n.in_phase(placement.phase);
         placement.read_set().len() >= usize::from(read_n.get())
     }
@@ -285,6 +295,7 @@ impl<'a> UsableMembers<'a> {
 
     /// Whether the reads of a serving replica count in a partition. They do not while it waits for a refill.
     fn has_data(&self, replica: NodeId, quorums: Quorums, partition: PartitionId) -> bool {
+        // `before` and `after` differ only while the bucket's N changes.
         let n = quorums.n.before.max(quorums.n.after).get();
         self.serving[&replica].is_none_or(|found| found.is_trusted(partition.0, n))
     }

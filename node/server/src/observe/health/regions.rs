@@ -3,6 +3,10 @@
 //! Gossip considers a region up as long as any other region reaches it, so gossip does not show that two regions have
 //! lost contact with each other. Instead, each member reports which regions do not respond to it, and [`RegionLinks`]
 //! combines those reports.
+//!
+//! Such a report is a `Reach`. It arrives with the member's `Findings`, the results of the checks that it makes of
+//! itself. A region's *lag* is the number of seconds by which it is behind a member of another region, and its `places`
+//! are its replica slots.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -8,6 +8,9 @@
 //!    cluster cannot serve without the member, such as those with W=all, are no reason to wait.
 //! 2. Some partition has no other replica that could receive the member's handover, so writes that only the member has
 //!    would be lost with its disk.
+//!
+//! The same scenario also answers two related questions: whether the member may begin to be drained, and how many
+//! partitions would keep a quorum if it stopped now.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +33,9 @@ const NAMED_MAX: usize = 5;
 
 /// What the members have just said about themselves. A member that did not respond has no report.
 pub(crate) struct Survey {
+    /// Whether each member is drained, and which of its peers it sees as up.
     pub(crate) reports: BTreeMap<NodeId, NodeReport>,
+    /// The results of each member's checks of itself, with the *untrusted* partitions in which it waits for a refill.
     pub(crate) findings: BTreeMap<NodeId, Findings>,
 }
 
@@ -144,6 +149,8 @@ impl<'a> StopScenario<'a> {
     }
 
     /// Also marks the replicas that are behind, so that they do not count for reads.
+    ///
+    /// A replica is *behind* if it responds to requests, but lacks writes.
     fn with_backlogs(mut self) -> Self {
         let behind = behind::backlogs(self.view, &self.survey.findings).into_keys();
 
@@ -182,6 +189,7 @@ impl<'a> StopScenario<'a> {
     /// The partitions of a bucket in which no other replica can receive the stopping member's handover.
     fn without_receiver(&self, bucket: Quorums) -> Vec<PartitionId> {
         let lacks_receiver = |partition: &PartitionId| {
+            // The `read_set` has the replicas that reads ask.
             let replicas = bucket.placement(self.view, *partition).read_set();
             let needs_handover = replicas.len() > 1 && replicas.contains(&self.stopping);
             needs_handover && !replicas.iter().any(|replica| self.may_receive_handover(*replica))
@@ -225,6 +233,8 @@ impl<'a> StopScenario<'a> {
 
         for partition in self.view.partitions().all() {
             let placement = bucket.placement(self.view, partition);
+            // While a bucket's N changes, the partition's phase in the move decides whether reads use the old or the
+            // new N.
             let (read_n, _) = placement.n.in_phase(placement.phase);
             let healthy_replicas = placement.read_set().iter().filter(is_healthy).count();
 
@@ -345,6 +355,7 @@ impl Observer<'_> {
         self.used_groups(view).map(|group| group.quorums).collect()
     }
 
+    /// The groups of buckets with the same replicas, R and W, without those that no client needs.
     fn used_groups(&self, view: &View) -> impl Iterator<Item = QuorumGroup> + use<> {
         QuorumGroup::all(self, view).into_iter().filter(|group| group.is_used)
     }

@@ -1,5 +1,9 @@
 //! Describes the progress of an upgrade, for the status of the cluster. The state machine in `rondo_gossip::upgrade`
 //! decides when the cluster version rises, and this file only translates its status into the API's type.
+//!
+//! An upgrade is *waiting* while obstacles keep the version from rising, and *held* if an operator has put it on hold.
+//! It is *settling* during the delay before the version rises, and *finishing* once this node has pledged to run no
+//! earlier release and waits for the voters' decision.
 
 use rondo_api::Upgrade;
 use rondo_gossip::upgrade::{Stage, Status};

@@ -6,6 +6,9 @@
 //! 2. Replace them with empty nodes of the same names.
 //! 3. Recover the cluster from the survivors, which may lose acknowledged writes. `rondo recover` reports that loss
 //!    with [`lost_partitions`].
+//!
+//! A member's `Findings` are the results of the checks that it makes of itself. In this file, `Writes` describes no
+//! individual writes, but the values of N and W that are in use.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -162,6 +165,8 @@ fn may_lose_writes(
         |replica| !survives(replica) || findings.get(&replica).is_some_and(|found| found.may_lack(partition.0));
 
     let placement = topology.placement(partition, n);
+    // For example, with N=3 and W=2, n1 and n2 may have acknowledged a write. If n1 is lost and n2 waits for a refill,
+    // the replicas that may lack the write form a quorum, and so no copy may be left.
     let mut lost_replicas = placement.read_set().iter().filter(|replica| !survives(**replica));
 
     lost_replicas.any(|replica| {

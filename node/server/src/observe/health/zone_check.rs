@@ -3,6 +3,8 @@
 //!
 //! A key's replicas are spread over the zones, so the members of a small zone store more than their share, and a new
 //! node helps only in the right zone. The problems therefore say which nodes to add, and where.
+//!
+//! A member's *fair share* is the fraction of the data that corresponds to its weight.
 
 use std::collections::BTreeSet;
 
@@ -38,6 +40,7 @@ pub(super) fn problems(topology: &Topology, factors: &BTreeSet<ReplicationFactor
 /// Finds a member of a region that stores more than its fair share of the buckets with this N.
 fn uneven_zones(topology: &Topology, region: Option<&str>, n: ReplicationFactor) -> Option<Problem> {
     let members = staying_members(topology, region);
+    // This is the number of replicas that such a bucket has in the region.
     let replicas = topology.replicas_in(region, n)?;
     let Overload { member, share, fair_share } = capacity::overload(&members, replicas)?;
 
