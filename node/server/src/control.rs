@@ -118,13 +118,15 @@ impl PeerControl {
 }
 
 impl Network for PeerControl {
-    /// Does not use [`PeerControl::send`], because the receiver may be known only by its address.
+    /// Sends a membership message, and calls `reply` with the response, unless it comes from another node than the
+    /// `expected` one. Does not use [`PeerControl::send`], because the receiver may be known only by its address.
     fn call(&self, address: String, expected: Option<NodeId>, message: Message, reply: OnReply) {
         let control = self.control.clone();
         let network = self.network.clone();
         let acceptance = self.acceptance.clone();
 
         rondo_host::spawn(async move {
+            // The message is preceded by a disk report, from which a node can learn that its disk is an old copy.
             let payload = MembershipMessage::encode_with_report(&network, expected, &message);
             let request = MembershipMessage::frame_request(&payload);
             let limit = MembershipMessage::TIME_LIMIT;
@@ -157,22 +159,27 @@ impl Network for PeerControl {
         });
     }
 
+    /// Whether requests to this node currently fail or stay unanswered.
     fn is_suspect(&self, node: NodeId) -> bool {
         self.network.evidence(node).suspect()
     }
 
+    /// Whether all nodes respond late, and this general slowness explains the delays of `node`.
     fn is_as_slow_as_others(&self, node: NodeId) -> bool {
         self.network.is_as_slow_as_others(node)
     }
 
+    /// The pauses of this process, and the times of its syncs.
     fn own_times(&self) -> Arc<rondo_peers::OwnTimes> {
         self.network.own_times().clone()
     }
 
+    /// Creates the source of the health monitor's measurements.
     fn sampler(&self) -> rondo_peers::Sampler {
         rondo_peers::Sampler::new(&self.network)
     }
 
+    /// Tests the network path: sends a node this many bytes, and calls `on_return` if the node sends them back.
     fn echo(&self, node: NodeId, bytes: usize, on_return: Box<dyn FnOnce() + Send>) {
         // A tunnel may compress its packets, so the padding is random.
         let mut random = Random::new(bytes as u64);
@@ -187,6 +194,7 @@ impl Network for PeerControl {
         });
     }
 
+    /// The round trip to each member that is far away. A nearby member has the distance zero, and is left out.
     fn distances(&self) -> Distances {
         let peers = self.network.health().all();
         let this = self.network.identity().node();
@@ -207,6 +215,7 @@ impl Network for PeerControl {
         self.control.forget(node);
     }
 
+    /// Records the socket address that the node at `peer_addr`, which may be a host name, has announced.
     fn learn(&self, peer_addr: &str, peer_socket: Option<SocketAddr>) {
         self.network.resolver().learn(peer_addr, peer_socket);
     }

@@ -27,6 +27,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 pub(crate) async fn share(membership: Membership, buckets: Arc<Buckets>, store: Arc<Store>, worker: Worker) {
     loop {
         let reading_store = store.clone();
+        // The stamp of each bucket's gap, unless the catalogue already covers it.
         let Ok(mut gaps) = spawn_blocking(move || reading_store.change_feed().unshared_gaps()).await else { return };
 
         if gaps.is_empty() {
@@ -40,6 +41,8 @@ pub(crate) async fn share(membership: Membership, buckets: Arc<Buckets>, store: 
 
         if !gaps.is_empty() {
             let _job = worker.job();
+            // Parsing a bucket's entry needs the cluster's defaults. `edit` proposes the closure's writes to the
+            // voters.
             let defaults = buckets.chosen();
 
             let edit = membership.edit(move |entries, writes| {

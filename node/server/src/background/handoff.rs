@@ -6,6 +6,9 @@
 //! This file also decides where a hint goes. Its *target* is the replica that missed the write, and normally receives
 //! it. If the hint cannot wait for the target, it goes to another replica of the key, and anti-entropy repairs the
 //! target from there. A hint is never dropped, because it may be the only copy of an acknowledged write.
+//!
+//! Apart from delivery, `oldest` at the end of this file answers a question that other nodes ask before they reap
+//! tombstones.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -206,7 +209,8 @@ impl HintDelivery {
 
     /// Chooses the node that receives a hint. Returns `None` if the hint stays here for now.
     fn address_hint(&self, view: &View, target: NodeId, hint: Hint) -> Option<AddressedHint> {
-        // These exclude a replica that is handing the key over to another node.
+        // `first_n` is the N with which the bucket began, and the view turns it into the present N. The *lasting*
+        // replicas exclude one that is handing the key over to another node.
         let n = view.replication(hint.key.bucket(), self.buckets.get(hint.key.bucket()).first_n());
         let mut replicas = view.lasting_replicas(hint.key.token(), n);
         replicas.sort_by_key(|replica| view.distance(*replica));
@@ -224,7 +228,8 @@ impl HintDelivery {
             return None;
         };
 
-        // The target still lacks the write. It counts as behind until `anti_entropy/omissions.rs` has repaired it.
+        // The target still lacks the write, and will get no hint of it. `omit` records that, and the target then counts
+        // as behind until `anti_entropy/omissions.rs` has repaired it.
         if is_target_a_replica && to != target {
             self.store.hints().omit(target, hint.since_us);
         }
@@ -249,7 +254,8 @@ impl HintDelivery {
         self.membership.drain.is_drained() && may_be_only_copy(&self.store, view, &self.buckets, hint)
     }
 
-    /// Delivers a hint to its recipient, which may be this node.
+    /// Delivers a hint to its recipient `to`, which may be this node. `planned` is the epoch in which the recipient was
+    /// chosen, so that its store can refuse the hint if the replicas have changed since.
     fn send(&self, target: NodeId, hint: AddressedHint, replicas: &Peers, events: EventSender) {
         let AddressedHint { row, object, to, planned, .. } = hint;
         let Ok(key) = Key::from_row(row.clone()) else { return };

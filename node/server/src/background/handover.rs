@@ -9,6 +9,10 @@
 //!
 //! One pass is enough, even while clients keep writing. From the start of the drain, the node acknowledges no write
 //! without a second copy (C30), and takes no further hints.
+//!
+//! A *late write* was acknowledged by a node that had missed a change of its bucket's mode. It no longer fits that
+//! bucket, so a background worker moves it to `rondo.late-writes`. A hint's *target* is the replica that it is kept
+//! for.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -181,7 +185,8 @@ impl HandoverJob<'_> {
                 let mut left = self.shared_ranges(&view);
                 left.retain(|range| !copied.contains(range));
 
-                // After a failed attempt, `Refused` stays on display until a copy succeeds.
+                // `Refused` reports that no other replica has taken the partitions. After a failed attempt, it stays on
+                // display until a copy succeeds.
                 if !has_failed {
                     self.report(Handover::Partitions { left: partitions_in(&left) });
                 }
@@ -204,6 +209,7 @@ impl HandoverJob<'_> {
 
     /// The key ranges of which this node is a replica, but not the only one.
     fn shared_ranges(&self, view: &View) -> BTreeSet<KeyRange> {
+        // Every N that some bucket has.
         let factors = BTreeSet::from_iter(self.anti_entropy.buckets.by_quorums(view).keys().map(|quorums| quorums.n));
         let mut ranges = BTreeSet::new();
 

@@ -2,6 +2,9 @@
 //!
 //! The store does that work one page of rows at a time. The loop here calls it on a blocking thread, and pauses between
 //! pages like other background work, so that clients are not slowed down.
+//!
+//! Each call returns a `Rebuild`: `Advanced` after a page, `Waiting` while earlier writes are not done, or `Finished`
+//! if there is nothing to do for now.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +34,7 @@ pub(crate) async fn run(store: Arc<Store>, buckets: Arc<Buckets>, pace: Arc<Pace
         let step = worker.work(spawn_blocking(move || store.indexes().advance())).await;
 
         match step.expect("invariant: the store does not panic") {
+            // The argument is the pause that a peer asks for, and no peer takes part here.
             Ok(Rebuild::Advanced) => pace.before_page(Duration::ZERO).await,
             Ok(Rebuild::Waiting) => sleep(WRITE_PAUSE).await,
             Ok(Rebuild::Finished) => {

@@ -88,6 +88,7 @@ impl Sweeper {
         };
 
         let now = driver.clock.now();
+        // How long a transaction may be undecided before a request that it blocks aborts it.
         let patience = driver.patience();
 
         let seen_before = std::mem::take(&mut self.first_seen);
@@ -146,15 +147,18 @@ fn is_replica_of(driver: &Driver, key: &Key) -> bool {
 async fn resolve(driver: &Arc<Driver>, key: &Key, serial: Serial, deadline: Now) -> bool {
     // The local copy may be out of date, or have a version that no majority has accepted, so the key is read from its
     // leader first. With `Caller::Restore`, that works even in a bucket that refuses clients because it has lost data.
+    // `errand` has the deadline of the calls below, and says whose rules they follow.
     let mut errand = CallContext { began: driver.clock.now(), deadline, trace: None, caller: Caller::Restore };
     let Ok(RegisterAnswer::Read(read)) = driver.call(Call::read(key), &errand).await else { return false };
 
     let Some(intent) = read.object.intent().filter(|intent| intent.lock.serial == serial) else {
         // The current version does not have this intent. Settling the key gives all replicas that version.
+        // The 0 is the lowest counter that the version must have, so any version will do.
         return driver.clone().settle(key.clone(), 0).await.is_ok();
     };
 
-    // A restore would take a transaction's missing primary for gone. The sweeper must follow the rules for clients.
+    // The primary is the intent that records the transaction's decision. If it is missing, a restore would take it for
+    // gone. The sweeper must instead follow the rules for clients.
     errand.caller = Caller::Client;
     reached("intents swept");
 

@@ -56,8 +56,8 @@ pub(crate) async fn run(driver: Arc<Driver>, history: EventLog, worker: Worker) 
         for (bucket, keys) in moved {
             let keys = counted(keys, "key", "keys");
 
-            // This wording must stay. Nodes of all releases find the bucket's name between "keys of" and `LATE_WRITES`,
-            // in order to hide it from access tokens for other buckets.
+            // This wording must stay. Nodes of all releases find the bucket's name between "keys of" and `LATE_WRITES`
+            // (" from before its mode changed"), in order to hide it from access tokens for other buckets.
             let detail = format!("writes to keys of {bucket}{LATE_WRITES} are now in {LATE_WRITES_BUCKET} ({keys})");
             tracing::warn!("{detail}");
             history.note_own(EventKind::Refused, &detail);

@@ -3,6 +3,9 @@
 //! 1. check the free disk space, look for damage, and record how far the engine's writes are durable (`Store::tick`);
 //! 2. work through its rows for part of the second: build Merkle trees, drop expired values and reap tombstones;
 //! 3. measure the disk usage, which the other nodes then show.
+//!
+//! The work on rows goes one page at a time, and each page returns a `Rebuild`: `Advanced` if more can be done at once,
+//! `Waiting` while earlier writes are not done, or `Finished` if nothing is left for now.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -33,8 +33,9 @@ pub(crate) enum Sender {
     Source,
     /// A replica whose partition moves to this node.
     Predecessor(Arc<Origins>),
-    /// A member that the cluster has forgotten, because it joined only in a branch of the topology that lost (G26). No
-    /// leader can ask it for its registers, so they are taken as they are.
+    /// A member that the cluster has forgotten. Voters with old disks can decide a second history, or *branch*, of the
+    /// topology, and only one branch survives (G26). This member joined in the other. No leader can ask it for its
+    /// registers, so they are taken as they are.
     Forgotten,
 }
 
@@ -97,7 +98,7 @@ async fn merge_batch(
     result.await.ok().flatten()
 }
 
-/// The counter of a register's version, and 0 for any other object.
+/// The counter that numbers a register's versions, and 0 for any other object.
 fn register_counter(envelope: &Bytes) -> u64 {
     Object::decode(envelope).map_or(0, |object| object.context.highest(ActorId::REGISTER))
 }
@@ -132,6 +133,9 @@ impl MergeBatch {
             Err(_) => batch.finish_part(PartOutcome::Failed),
         });
 
+        // `merge_repair` may conclude from the absence of a version that it was replaced. `merge_copy` may not, because
+        // this node lacks rows. `merge_moved` is `merge_copy` with a position in the change feed, where `Origin::NEW`
+        // counts as a new change.
         let outcome = match sender {
             Sender::Forgotten if register_counter(object) > 0 => {
                 store.merge_moved(&key, object, Some(Origin::NEW), durability, done)
@@ -148,6 +152,7 @@ impl MergeBatch {
             Ok(MergeOutcome::Queued) => {
                 self.changed.fetch_add(1, Ordering::AcqRel);
             }
+            // The row brings nothing that is not stored or queued already.
             Ok(MergeOutcome::Pending | MergeOutcome::Unchanged) => {}
             // This node is still copying the partition, and cannot tell whether the object has been replaced. If it has
             // not, the copy brings it.

@@ -36,6 +36,7 @@ pub(super) async fn fetch(
     for (row, _) in rows {
         let Ok(key) = Key::from_row(row.clone()) else { continue };
         let bucket = buckets.get(key.bucket());
+        // `keep_changes` is the property that turns on a bucket's change feed.
         if bucket.keep_changes.is_none() {
             continue;
         }
@@ -50,6 +51,7 @@ pub(super) async fn fetch(
         }
     }
 
+    // Members can be asked for origins only from this cluster version on.
     if view.cluster_version() < ClusterVersion::ORIGINS {
         return origins;
     }

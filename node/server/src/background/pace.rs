@@ -34,7 +34,7 @@ impl Pace {
         }
     }
 
-    /// Passes the latency histogram of client requests to the throttle. See [`Throttle::observe`].
+    /// Passes the latency histogram of client requests to the throttle: the bounds of its intervals, and their counts.
     pub(crate) fn observe(&self, bounds: &[Duration], counts: &[u64]) {
         self.throttle.lock().observe(bounds, counts);
     }

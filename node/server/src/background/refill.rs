@@ -6,6 +6,10 @@
 //! no replica there (A1).
 //!
 //! `lifecycle/join.rs` calls [`run`]. The state machine [`Refill`] chooses the rounds, and says when to trust.
+//!
+//! A refill also has two side effects before it trusts a partition. If too many replicas have lost writes together, it
+//! records a gap in the change feeds, to tell their readers. And it has the leaders of linearizable buckets elected
+//! anew, because this node's votes must not count before that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -77,6 +81,8 @@ async fn refill_once(store: &Arc<Store>, anti_entropy: &Arc<AntiEntropy>, clock:
     let mut incomplete = IncompleteSources::new();
 
     loop {
+        // Other members may have decided on a different topology. A refill would then make this node part of a second
+        // majority, so it waits until there is one topology again (G26).
         if anti_entropy.may_have_forked() {
             reached("refills that waited for one topology");
             return Ok(());
@@ -89,9 +95,12 @@ async fn refill_once(store: &Arc<Store>, anti_entropy: &Arc<AntiEntropy>, clock:
             && !awaits_earlier_refills
         {
             store_checked_at = clock.now();
+            // Drop the partitions whose partial trust the store has withdrawn, and then add every untrusted partition
+            // that the refill lacks.
             refill.follow_store(&store.recovery().partly_trusted());
             refill.take_up(store.recovery().untrusted(), &view, anti_entropy.n_max());
         }
+        // Tell the refill about moved partitions and lost members, if the epoch has changed.
         anti_entropy.follow_topology(&mut refill, &mut followed_epoch);
 
         match refill.next(clock.now()) {
@@ -99,6 +108,7 @@ async fn refill_once(store: &Arc<Store>, anti_entropy: &Arc<AntiEntropy>, clock:
                 rounds.spawn(rondo_host::task(run_round(anti_entropy.clone(), source, partitions)));
             }
             NextStep::Trust(partitions, worst_source_status) => {
+                // `u8::MAX` covers buckets of every N.
                 note_feed_gaps(store, anti_entropy, &partitions, u8::MAX, &incomplete).await;
                 incomplete.retain(|partition, _| !partitions.contains(partition));
                 trust(store, anti_entropy, &partitions, worst_source_status).await?;
@@ -155,6 +165,7 @@ async fn note_feed_gaps(
 
     let mut losses = Vec::new();
     for &partition in partitions {
+        // The nodes that have lost writes in this partition. `replicas` below is the range of N that is affected.
         let mut disks = Vec::new();
         if let Some(sources) = incomplete.get(&partition) {
             disks.extend(sources);
@@ -181,6 +192,7 @@ async fn trust(
     partitions: &[PartitionId],
     worst_source_status: PartitionSyncStatus,
 ) -> Result<(), DirectoryError> {
+    // `ready` has the partitions in which every replica has responded to the election.
     let ready = anti_entropy.elect_after_refill(partitions, anti_entropy.n_max()).await;
 
     let store = store.clone();

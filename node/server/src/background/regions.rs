@@ -50,7 +50,8 @@ impl KnownData {
     }
 
     /// Whether [`buckets`](Self::buckets) has every bucket with data, among the buckets whose replicas are placed as
-    /// `quorums` says. For that, at least half of each partition's replicas must have reported a complete list.
+    /// `quorums` says. For that, at least half of each partition's replicas must have reported a complete list, because
+    /// every majority that has stored a write then includes one of them.
     pub(crate) fn covers(&self, view: &View, quorums: Quorums) -> bool {
         view.partitions().all().all(|partition| {
             let replicas = quorums.placement(view, partition).read_set();

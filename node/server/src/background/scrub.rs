@@ -1,9 +1,10 @@
 //! The scrub goes through all of this node's tables in the background, so that damage is found in rows that no client
 //! reads, while other replicas still have them.
 //!
-//! A *pass* has two phases. The *erasure* removes deleted, expired and overwritten values from the files. The check
-//! then reads and verifies every table, and the store repairs any damage. Both phases advance in small steps, and the
-//! state machine [`Scrub`] (`antientropy/src/scrub.rs`) decides when each step is due.
+//! The tables are the storage engine's SSTables. A *pass* has two phases. The *erasure* removes deleted, expired and
+//! overwritten values from the files. The check then reads and verifies every table, and the store repairs any damage.
+//! Both phases advance in small steps, and the state machine [`Scrub`] (`antientropy/src/scrub.rs`) decides when each
+//! step is due.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,7 +23,7 @@ use crate::background::pace::Pace;
 use crate::base::workers::Worker;
 use crate::time::{Clock, SystemClock};
 
-/// Name of the record that holds the time of the last complete pass.
+/// Name of the record, in the store's metadata, that holds the time of the last complete pass.
 const LAST_PASS: &str = "scrubbed";
 /// Name of the record that holds the time at which the last complete erasure began.
 const LAST_ERASURE: &str = "erased";
@@ -124,6 +125,7 @@ impl Scrubber {
                 // A request has changed the schedule, so the loop reads it again.
                 () = self.requested.notified() => {}
                 () = due => {
+                    // Pause while clients would be slowed down. No peer takes part, so none asks for a longer pause.
                     self.pace.before_page(Duration::ZERO).await;
                     worker.work(self.step(&mut phase, &worker)).await;
                 }

@@ -11,6 +11,10 @@
 //!
 //! The state machine [`Stability`] (`antientropy/src/stability.rs`) decides these steps, and this file sends its
 //! requests. `stability/member.rs` serves them. `stability/queries.rs` answers related questions for client requests.
+//!
+//! A *complete* round fetches everything that the other replica has. A `Delay` is the reason why a member holds an
+//! attempt up: for example, it does not answer, keeps a hint or has restarted. A member is *away* if this node does not
+//! consider it up.
 
 mod member;
 mod queries;
@@ -148,6 +152,7 @@ impl StabilityDriver {
             return None;
         }
 
+        // `n_max` is the largest N of any bucket, and `replication` is a hash that changes with the N of any bucket.
         let mut attempt = Stability::new(&view, self.anti_entropy.n_max(), self.anti_entropy.replication())?;
         let mut step = attempt.begin();
 
@@ -196,6 +201,7 @@ impl AntiEntropy {
             return Some(self.answer_question(member, question).await);
         }
 
+        // A response also says which pause the peer wants between pages of rows. That does not apply here.
         let (answer, _pause) = self.ask(member, &question).await?;
         Some(answer)
     }

@@ -5,6 +5,11 @@
 //! the installation of a topology consults it too. [`TransferDriver::run`] asks it for each [`Step`], and starts a task
 //! that carries the step out. The copy of a partition, or its offer to a current replica, is an [`Exchange`]: a smaller
 //! state machine for one partition and one peer.
+//!
+//! An *offer* gives a current replica the rows that it lacks, before this node removes them. The other steps *shed* the
+//! rows of buckets for which this node is no longer a replica, in a partition that it keeps, and *distrust* a copy that
+//! may be incomplete, which marks it for a refill. A topology is *installed* once all operations that this node
+//! accepted under an older one have finished.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,6 +85,7 @@ impl TransferDriver {
 
             let driver = self.clone();
             match step {
+                // `None` removes the rows of all buckets.
                 Step::Remove(partition) => self.spawn(driver.remove(partition, None)),
                 Step::Shed(partition, buckets) => self.spawn(driver.remove(partition, Some(buckets))),
                 Step::Distrust(copies) => self.spawn(driver.distrust(copies)),
@@ -167,6 +173,7 @@ impl TransferDriver {
     /// Runs an exchange until it ends. Each of its steps returns an action, whose result is the next step's event.
     async fn run_exchange(self, mut exchange: Box<Exchange>) {
         let peer = exchange.peer();
+        // `since` is the epoch in which the transfer began. It tells this transfer from a later one of the partition.
         let (partition, since) = exchange.subject();
         let mut event = Event::Continue;
         let mut peers_pause = Duration::ZERO;
@@ -218,6 +225,7 @@ impl TransferDriver {
         // The pause protects the latency of clients. It is no help while the partition lacks a majority of its
         // replicas, because their requests then fail until the copy is done.
         let is_urgent = || self.buckets.in_force().into_iter().any(|n| view.topology().lacks_majority(partition, n));
+        // A bulk request is one that moves rows.
         if question.is_bulk() && !is_urgent() {
             self.anti_entropy.pace.before_copy(*peers_pause).await;
         }
@@ -251,9 +259,11 @@ impl TransferDriver {
         if mutant("copies nothing") {
             return true;
         }
+        // This shows the rows to the simulator's checkers, and does nothing in production.
         tell(|| rows.clone());
 
         let Some(view) = self.anti_entropy.view() else { return false };
+        // An origin says when a row last changed on the source, so that the row keeps its position in the change feed.
         let origins = origins::fetch(&rows, source, &view, &self.buckets, &self.anti_entropy.peers).await;
 
         // Partitions take turns, so that the engine gets the rows in key order and need not sort them.

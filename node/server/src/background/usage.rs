@@ -9,6 +9,9 @@
 //!   time, to find groups that are far too large.
 //! - `largest` names the largest buckets while a disk is almost full.
 //! - [`quotas`] measures the buckets with a quota. They are the only ones that are measured all the time.
+//!
+//! A survey samples the first rows of every small slice of the ring, because groups do not spread evenly over
+//! partitions. It is unrelated to the survey of a backup.
 
 mod count;
 mod largest;
@@ -284,6 +287,7 @@ impl UsageCounter {
     /// Counts this node's partitions, beginning with `next_partition`, which it advances for the following count.
     fn count_from(&self, next_partition: &mut PartitionId) -> Option<NodeUsage> {
         let partitions = self.led_partitions()?;
+        // A count falls back on these estimates only if it cannot read all rows.
         let grouped_estimates = self.survey().unwrap_or_default().buckets;
 
         let count = Count::new(&self.store, &self.properties, self.store.clock().now_us(), &partitions);

@@ -13,6 +13,8 @@
 //!
 //! A request must not wait for one reservation while it keeps another that has had to wait. The kept one may have the
 //! overdraft, and the request would then be waiting for itself.
+//!
+//! For example, with 100 MiB free, a reservation of 50 MiB fits, and one of 60 MiB needs the overdraft.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +36,7 @@ const UNKNOWN_VALUE_BYTES_MAX: usize = 512 << 10;
 #[derive(Debug)]
 pub struct Budget {
     state: Mutex<Ledger>,
-    /// See [`Budget::window`].
+    /// The size of the values that one request should work on at a time.
     window: usize,
 }
 

@@ -25,7 +25,7 @@ pub(crate) enum Handover {
     Starting,
     /// It holds hints for the node `target`, and is not a replica of their keys.
     Hints { target: u128 },
-    /// It holds late writes, which are writes from before a bucket's mode changed.
+    /// It holds late writes: writes that were acknowledged by a node that had missed a change of their bucket's mode.
     LateWrites,
     /// No other replica has confirmed yet that it has everything in this many partitions.
     Partitions { left: u32 },
@@ -147,8 +147,9 @@ impl DrainState {
         Drain { number, ends_at, handover: Handover::Starting }
     }
 
-    /// Changes the drain and `is_drained` together. The flag is set before the handover task can see the drain. So
-    /// every write is acknowledged either before the handover begins, or with a second copy (C30).
+    /// Changes the drain and `is_drained` together. The flag is set before the handover task can see the drain. While
+    /// the flag is set, this node acknowledges no write that only it has (C30). So every write is acknowledged either
+    /// before the handover begins, which then copies it, or with a second copy.
     fn change(&self, change: impl FnOnce(&mut Option<Drain>)) {
         self.drain.send_modify(|drain| {
             change(drain);

@@ -5,6 +5,9 @@
 //! them to a file of JSON lines in the data directory. Each event has a number, which orders the history.
 //!
 //! `events/changes.rs` derives events from a change of the topology.
+//!
+//! Two more things happen here. A new member inherits the older events of another member (`add_older`). And `Event` can
+//! locate the names of buckets and keys in its text, so that they can be hidden from access tokens for other buckets.
 
 mod changes;
 #[cfg(test)]
@@ -36,7 +39,8 @@ const DELETES_MAX: usize = 1_000;
 const LINES_MAX: usize = 2 * EVENTS_MAX;
 /// Maximum length of each text in an event. A longer one is truncated.
 const TEXT_CHARS_MAX: usize = 1_000;
-/// In the event about late writes, this text follows the name of the bucket.
+/// In the event about late writes, this text follows the name of the bucket. A late write was acknowledged by a node
+/// that had missed a change of its bucket's mode.
 pub(crate) const LATE_WRITES: &str = " from before its mode changed";
 const FILE: &str = "events.jsonl";
 

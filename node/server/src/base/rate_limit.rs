@@ -12,7 +12,8 @@ use rondo_coordinator::{Now, TrafficLimits};
 const SECOND_NS: u64 = 1_000_000_000;
 
 /// Lets through a number of units per second, by the generic cell rate algorithm (GCRA). Each unit costs a fixed time.
-/// Taking units moves a single timestamp forward by their cost, and it may be at most one second ahead of the clock.
+/// Taking units moves a single timestamp forward by their cost, and it may be at most one second ahead of the clock. At
+/// 100 a second, for example, a unit costs 10 ms: 100 pass at once, and then one more every 10 ms.
 #[derive(Debug)]
 struct RateLimit {
     per_second: u64,

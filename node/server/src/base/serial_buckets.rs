@@ -1,7 +1,8 @@
 //! The *serial* buckets: those in which this node sends every write to the replica that evaluates its key's conditions.
 //!
 //! One replica evaluates the condition of a write, under the key's lock. But any replica may coordinate a write without
-//! a condition. In a bucket where the last writer wins, a restore could therefore hide a client's write:
+//! a condition. A restore of a backup can write conditionally, so as not to replace what clients write. In a bucket
+//! where the last writer wins, it could still hide a client's write:
 //!
 //! 1. A client writes a key without a condition, and n2 coordinates that write.
 //! 2. The restore writes the same key conditionally. n1 has not received the client's write, so the condition holds.

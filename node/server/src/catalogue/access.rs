@@ -118,7 +118,8 @@ impl Grant {
 
     /// Whether the token is for this bucket.
     pub fn has_bucket(&self, bucket: &str) -> bool {
-        // A conversion's staging bucket can hold the values of any bucket, so a pattern such as `r*` must not reach it.
+        // A staging bucket keeps a bucket's data while that is converted to another mode. It can hold the values of any
+        // bucket, so a pattern such as `r*` must not reach it.
         if Conversion::is_staging_bucket(bucket) {
             return self.has_all_buckets();
         }
@@ -371,7 +372,8 @@ impl AccessTokens {
     }
 }
 
-/// Whether the entry with this name is about access tokens, and not a bucket.
+/// Whether the entry with this name is about access tokens, and not a bucket. `ENDED` lists the tokens that were
+/// revoked or replaced.
 pub(crate) fn is_token(entry: &str) -> bool {
     entry.starts_with(ENTRY_PREFIX) || entry == REVOKED || entry == revocations::ENDED
 }

@@ -25,8 +25,9 @@ pub(crate) type Amendments = BTreeMap<String, Option<String>>;
 /// The most amendments in one edit. That is enough for every revocation, and the two entries that list revoked tokens.
 pub(crate) const PROPOSED_MAX: usize = revocations::ENDED_MAX + 2;
 
-/// The writes that give `after` the revocations, defaults and generations of `before`, in this order. There are none if
-/// `after` descends from `before`.
+/// The writes that give `after` the revocations, defaults and generations of `before`, in this order. `before` is the
+/// entries that this node had, and `after` is those that replace them. There are no writes if `after` descends from
+/// `before`.
 pub(crate) fn between(before: &dyn Entries, after: &dyn Entries) -> Writes {
     let mut writes = revocations::lost(before, after);
 

@@ -5,6 +5,15 @@
 //! that requests read. Only that one task writes, and a lookup takes no lock.
 //!
 //! `entry.rs` has the format of a bucket's entry, and `factors.rs` works out which N each bucket has in force.
+//!
+//! Besides its properties, a bucket has a *state*, which records changes that are under way or past:
+//!
+//! - A *resize* moves the data of a bucket whose N has changed.
+//! - A *conversion* changes the mode of a bucket that has data. It *closes* the bucket to clients for a while, and
+//!   keeps the data in a temporary *staging bucket*.
+//!
+//! The *factors* are the N that each bucket has in force. They also depend on the topology, which `follow_topology`
+//! adopts.
 
 mod entry;
 mod factors;
@@ -48,7 +57,7 @@ pub struct Buckets {
     quotas_changed: watch::Sender<()>,
     /// The conversions that are under way, by bucket.
     conversions: watch::Sender<BTreeMap<String, Conversion>>,
-    /// See [`last_conversion_us`](Self::last_conversion_us).
+    /// When the last conversion of any bucket ended, in µs since 1970, or 0.
     converted_us: AtomicU64,
     /// Wakes the worker that puts the [gaps](super::gaps) of change feeds into the catalogue.
     pub(crate) gaps_noted: Notify,
@@ -191,6 +200,7 @@ impl Buckets {
         let was_lost = |node| before.as_ref().is_some_and(|before| is_lost_member(before, node));
         let has_new_loss = topology.members().iter().any(|member| member.role == Role::Lost && !was_lost(member.id));
         if has_new_loss {
+            // `note_losses` records a gap in each bucket in which the lost members made up a quorum.
             let losses = Vec::from_iter(topology.current().partitions().all().map(Loss::of_members));
             self.note_losses(topology, &losses, store);
         }
@@ -238,6 +248,7 @@ impl Buckets {
         self.hash_factors(&factors);
         follow_replication(store, &factors);
 
+        // The store needs the N of each bucket whose leaders serve reads under a lease.
         let leased = unusual.values().filter(|bucket| bucket.lease_reads);
         store.registers().follow_leases(leased.map(|bucket| bucket.n));
         self.follow_limits(&buckets);
@@ -328,6 +339,8 @@ fn is_lost_member(topology: &Topology, node: NodeId) -> bool {
 /// Whether a bucket matters to more than its own requests: it began with an N of its own, as every linearizable bucket
 /// does, or it is fenced, or it is marked for a resize.
 fn is_unusual(bucket: &Bucket) -> bool {
+    // `first_default` is set if the bucket began with the default N, and `resized_from` once its `n` has changed while
+    // it held data.
     let BucketState { fence, resized_from, first_default, .. } = bucket.state;
     first_default.is_none() || fence.is_some() || resized_from.is_some()
 }

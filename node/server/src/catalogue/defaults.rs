@@ -8,6 +8,10 @@
 //!
 //! The defaults are one entry of the catalogue. Until an operator first changes them there is no entry, and they are
 //! those with which the cluster was bootstrapped. The entry also has `compatibility`, which is for the whole cluster.
+//!
+//! A *level* is a value of R or W. A *resize* moves a bucket's data when its N changes. It starts from the bucket's
+//! *first N*, with which it began; `first_default` holds that N if it was the default. `Places` is the replica slots of
+//! the regions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -104,6 +108,7 @@ impl Defaults {
     /// Whether an operator has decided in which regions buckets are kept, given these replica slots. If not, the status
     /// asks for that decision.
     pub fn are_chosen_for(&self, places: &Places) -> bool {
+        // A bucket uses the first N slots. This counts the regions among them.
         let reaches_second_region = places.of_bucket(self.bucket.n).iter().len() > 1;
         if reaches_second_region {
             return true;

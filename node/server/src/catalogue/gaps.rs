@@ -38,7 +38,8 @@ impl Loss {
 }
 
 impl Buckets {
-    /// Notes a gap in each bucket that these losses may have set back. May wait for the disk.
+    /// Notes a gap in each bucket that these losses may have set back to an earlier state, and wakes the worker that
+    /// puts the gaps into the catalogue. May wait for the disk.
     pub(crate) fn note_losses(&self, topology: &Topology, losses: &[Loss], store: &Store) {
         let mut affected = self.all();
         affected.retain(|(name, bucket)| {
@@ -60,6 +61,8 @@ impl Buckets {
 
 /// Whether the loss may have taken a write from this bucket that a follower has already seen.
 fn may_set_back(topology: &Topology, name: &str, bucket: &Bucket, loss: &Loss) -> bool {
+    // The topology turns the N with which the bucket began into its present N. The read set is the replicas that a read
+    // asks.
     let n = topology.replication(name, bucket.first_n());
     let placement = topology.placement(loss.partition, n);
     if !loss.replicas.contains(&placement.read_set().len()) {

@@ -1,8 +1,8 @@
 //! Which replicas and quorums a bucket has at present.
 //!
-//! Each bucket can have its own N, R and W, and during a resize those in force differ from its properties. So code that
-//! evaluates buckets, such as the health checks and the rule for stopping a node, asks here. It must not assume the
-//! cluster's defaults, or that every member is a replica.
+//! Each bucket can have its own N, R and W. During a *resize*, which moves its data after `n` has changed, those in
+//! force differ from its properties. So code that evaluates buckets, such as the health checks and the rule for
+//! stopping a node, asks here. It must not assume the cluster's defaults, or that every member is a replica.
 
 use std::collections::BTreeMap;
 
@@ -43,8 +43,9 @@ impl Quorums {
 }
 
 impl Buckets {
-    /// Whether a bucket refuses requests, because a recovery has given up most copies of some of its registers. See
-    /// [`Bucket::is_lost`].
+    /// Whether a bucket refuses requests, because a recovery has given up most copies of some of its registers. In a
+    /// recovery, an operator lets the cluster go on without its lost members. The bucket stays closed until an operator
+    /// accepts the loss.
     pub(crate) fn is_lost_in(&self, view: &View, bucket: &str) -> bool {
         // Most clusters have never had a loss, and this spares their requests the lookup of the bucket.
         let topology = view.topology();
@@ -65,6 +66,7 @@ impl Buckets {
     pub fn quorums(&self, view: &View, name: &str) -> Quorums {
         let bucket = self.get(name);
         Quorums {
+            // The view turns the N with which the bucket began into the N in force.
             n: view.replication(name, bucket.first_n()),
             r: level_in_force(view, name, &bucket, bucket.r),
             w: level_in_force(view, name, &bucket, bucket.w),

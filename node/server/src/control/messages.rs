@@ -2,6 +2,9 @@
 //! message is defined, and docs/internals/peers.md describes the bytes.
 //!
 //! Six more messages are defined beside their types in higher layers. `service/peer.rs` imports and answers them all.
+//!
+//! A *disk report* says how far the sender's disk has come, and what the sender remembers of the receiver's disk. From
+//! it, a node can learn that it has started on an old copy of its disk.
 
 use std::time::Duration;
 
@@ -72,7 +75,8 @@ impl ControlMessage for RepairMessage {
 }
 
 impl RepairMessage {
-    /// The time limit for a complete round. Its caller gives up much earlier (`background/stability/rounds.rs`).
+    /// The time limit for a complete round, in which a replica fetches everything that another one has. Its caller
+    /// gives up much earlier (`background/stability/rounds.rs`).
     const ROUND_LIMIT: Duration = Duration::from_secs(86_400);
 
     /// Returns the time limit with which to send this request.

@@ -2,6 +2,9 @@
 //!
 //! Every member stores the record, so that any of them can report an overdue backup. The writer of a backup tells one
 //! member, which exchanges records with all others. In an exchange, the record of the later backup wins.
+//!
+//! A backup is *consistent* if it has all of each transaction or nothing of it. Its *writer* is `rondo backup`, or a
+//! node that writes the backup itself. The record is kept in `Backups::last`, and in `FILE` in the data directory.
 
 use std::sync::Arc;
 
@@ -27,7 +30,8 @@ pub(crate) struct Last {
     pub(super) is_inconsistent: bool,
 }
 
-/// The form in which members exchange [`Last`] below cluster version 10: the backup, and who reported it.
+/// The form in which members exchange [`Last`] below cluster version 10 (`BACKUP_CONSISTENCY`): the backup, and who
+/// reported it.
 pub(crate) type Noted = (FinishedBackup, String);
 
 impl Backups {
@@ -86,6 +90,8 @@ impl Backups {
 
     /// Clears the progress and the problems of earlier backups, and adds an event to the history.
     fn on_new_backup(&self, Last { backup, by, .. }: &Last) {
+        // `requested` is the progress of a running backup, `job` is the backup that this node writes itself, and
+        // `finding` is a problem that a backup or a restore has reported.
         *self.requested.lock() = RequestedPartitions::default();
         self.job.lock().forget_failure();
         *self.finding.lock() = None;
@@ -110,6 +116,8 @@ impl Backups {
         self.last.lock().as_ref().map(|last| last.backup.clone())
     }
 
+    /// Sends this node's record to a member, and returns the later of the two. `None` if the member does not respond,
+    /// or if neither has a record.
     async fn exchange_with(self: Arc<Self>, node: NodeId, version: ClusterVersion) -> Option<Last> {
         let own = self.last.lock().clone();
         if version >= ClusterVersion::BACKUP_CONSISTENCY {

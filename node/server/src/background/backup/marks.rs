@@ -7,8 +7,9 @@
 //! - Its *mark* is a number that changes whenever the member stores such an intent.
 //! - It is *quiet* if it has no such intent now.
 //!
-//! The writer of a backup compares the marks from before and after its copy. The same request can renew or end a
-//! *hold*, which makes new transactions wait (`hold.rs`).
+//! The program that writes a backup compares the marks from before and after its copy. A mark that has changed shows
+//! that a transaction has run in between. The same request can renew or end a *hold*, which makes new transactions wait
+//! (`hold.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ use crate::catalogue::buckets::Buckets;
 /// Maximum number of intents that are looked at. A disk with more does not count as quiet.
 const INTENTS_MAX: usize = 1_000;
 
-/// The part of one member in the [`Marks`].
+/// One member's report. [`Marks`] combines the reports of all members.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct OwnMark {
     /// `None` if the member has never stored an intent that changes keys.
@@ -84,6 +85,7 @@ impl Backups {
     /// Whether every majority of every register's replicas includes a member that `counts`. No register can then be
     /// written without one of those members.
     pub(super) fn meet_majorities(&self, view: &View, counts: impl Fn(NodeId) -> bool) -> bool {
+        // Buckets with the same N and quorums are checked together. A read set is the replicas that a read asks.
         let mut registers = self.parts.buckets.by_quorums(view).into_keys().filter(|quorums| quorums.is_linearizable);
         registers.all(|quorums| {
             let is_met = |partition| meets_every_majority(quorums.placement(view, partition).read_set(), &counts);
@@ -93,6 +95,7 @@ impl Backups {
 
     /// Changes a hold on this member, and returns its mark. `None` if the store cannot be read.
     pub(super) async fn own_mark(&self, hold: Hold) -> Option<OwnMark> {
+        // This renews or ends the hold as requested, and also tells whether a transaction is still running here.
         let runs_transaction = self.holds.change(hold);
         let view = self.view().ok()?;
         let store = self.parts.store.clone();
@@ -114,6 +117,8 @@ impl Backups {
 
 /// Whether every majority of these replicas includes one that `counts`.
 pub(super) fn meets_every_majority(replicas: &[NodeId], counts: impl Fn(NodeId) -> bool) -> bool {
+    // A majority can avoid all replicas that count only if more than half do not count. So 2 of 3 must count, or 2 of
+    // 4.
     let not_counting = replicas.iter().filter(|replica| !counts(**replica)).count();
     2 * not_counting <= replicas.len()
 }

@@ -1,7 +1,8 @@
 //! Tracks the progress of a running backup, for the cluster's status.
 //!
-//! Each node counts the partitions for which it has received a request for a page. So `rondo backup` does not have to
-//! report its progress. A backup that stops sending requests before it is complete counts as interrupted.
+//! A backup copies each partition in *pages* of rows, which it may request from any node. Each node counts the
+//! partitions for which it has received a request for a page. So `rondo backup` does not have to report its progress. A
+//! backup that stops sending requests before it is complete counts as interrupted.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -2,12 +2,16 @@
 //!
 //! A backup copies these buckets from a snapshot, so that it has all of a transaction or nothing of it (B9). The member
 //! that the backup asks finds a moment at which no transaction is half done (`snapshot/taking.rs`). It does so by
-//! sending every member a series of [`SnapshotStep`]s, which this file carries out. To take its part, a member only
-//! pins its storage engine, so a snapshot takes a few round trips however large the data is. `snapshot/rows.rs` later
-//! reads rows from the parts.
+//! sending every member a series of [`SnapshotStep`]s, which this file carries out. A member's *part* is its own store
+//! at that moment. To take it, the member only *pins* its storage engine, which means that it keeps the present
+//! memtable and tables readable. So a snapshot takes a few round trips however large the data is. `snapshot/rows.rs`
+//! later reads rows from the parts.
 //!
 //! A part is not stored. The member drops it when the backup releases it or stops renewing it, or when the disk needs
 //! the space.
+//!
+//! A snapshot that succeeds goes through `Look`, `Pause`, `Take`, `Look` and `Confirm`. The backup then sends `Renew`
+//! while it copies, and `Release` at the end.
 
 pub(crate) mod rows;
 mod taking;
@@ -36,7 +40,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// What a member is asked to do about a snapshot. The response is an `Option<Standing>`. This is a wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum SnapshotStep {
-    /// Only respond.
+    /// Change nothing, and only report the member's [`Standing`].
     Look,
     /// Pause transactions that write.
     Pause,
@@ -55,7 +59,7 @@ pub(crate) enum SnapshotStep {
 pub(crate) struct Standing {
     /// The epoch of its topology.
     epoch: u64,
-    /// Changes whenever it stores an intent that changes keys.
+    /// A number that changes whenever it stores an intent that changes keys. `None` if it has never stored one.
     mark: Option<u64>,
     /// Whether it has no such intent now.
     is_quiet: bool,
@@ -66,8 +70,9 @@ pub(super) struct SnapshotPart {
     registers: RegisterSnapshot,
     /// The replicas at the time of the snapshot. They hold its rows, wherever the partitions have moved since.
     view: Arc<View>,
-    /// The [stamp of the last conversion](crate::Buckets::last_conversion_us) at that time. A later conversion makes
-    /// the part useless, because it replaces all registers of its bucket.
+    /// The [stamp of the last conversion](crate::Buckets::last_conversion_us) at that time. A conversion changes the
+    /// mode of a bucket that has data. A later one makes the part useless, because it replaces all registers of its
+    /// bucket.
     converted_us: Option<u64>,
 }
 
@@ -96,6 +101,7 @@ impl Backups {
     pub(super) async fn run_snapshot_step(self: &Arc<Self>, id: u64, step: SnapshotStep) -> Option<Standing> {
         match step {
             SnapshotStep::Look => {}
+            // `holds` makes new transactions wait on this node. A pause also ends by itself after a short time.
             SnapshotStep::Pause => self.holds.pause(id),
             SnapshotStep::Take => self.take_part(id)?,
             SnapshotStep::Confirm => {
@@ -126,6 +132,7 @@ impl Backups {
             let mark = store.registers().mark().ok()?;
             let is_quiet = is_quiet(&store, &buckets, &view).ok()?;
 
+            // A partition is untrusted while it waits for a refill.
             let may_lack_writes = !store.recovery().untrusted().is_empty();
             if may_lack_writes {
                 return None;

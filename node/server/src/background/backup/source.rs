@@ -7,6 +7,17 @@
 //!
 //! A row is a row key and an envelope. A row key begins with its token, so a partition is one range of row keys.
 //! `without` names the regions that the backup leaves out, because they are out of reach.
+//!
+//! Three things change what a page contains:
+//!
+//! - An incremental backup lists the rows that it already has, as `known`. The page only names those.
+//! - A request can name a *snapshot* of the linearizable buckets. Their rows are then *rewound* to that moment, with
+//!   the help of this node's *part* of the snapshot.
+//! - Intents, the provisional changes of transactions, are removed.
+//!
+//! A *conversion* changes the mode of a bucket that has data, by way of a temporary *staging bucket*. No page is sent
+//! meanwhile. Errors of that kind are made by `interrupted`: this replica cannot send now, but the backup may continue
+//! later or with another replica.
 
 mod catch_up;
 
@@ -56,7 +67,7 @@ pub(crate) struct HintedRows {
 pub(super) struct ScannedPage {
     /// Row key and envelope.
     pub(super) rows: Vec<(Bytes, Bytes)>,
-    /// See [`Page::next`].
+    /// The row key after which the next page begins. `None` if this is the partition's last page.
     next: Option<Bytes>,
 }
 
@@ -82,6 +93,7 @@ impl Backups {
         page.unwrap_or_else(|| Err(interrupted(&view, partition, view.this(), "has a disk that hangs")))
     }
 
+    /// Catches up if necessary, and reads the page. `self.pages` limits the pages that are read at the same time.
     async fn make_page(self: &Arc<Self>, partition: PartitionId, request: PageRequest) -> Result<Bytes, BackupError> {
         let view = self.view()?;
         let Ok(_permit) = self.pages.try_acquire() else {
@@ -112,6 +124,8 @@ impl Backups {
             }
         }
 
+        // Pause if clients would be slowed down. The argument is the pause that a peer asks for, and there is none
+        // here.
         self.parts.anti_entropy.pace.before_page(Duration::ZERO).await;
         let page = self.read_page(&view, partition, request, snapshot).await;
 
@@ -182,6 +196,7 @@ impl Backups {
     /// backup covers, and must not be waiting for a refill of the partition.
     pub(super) fn servable_partitions(&self, partitions: &[PartitionId], without: &[String]) -> Vec<PartitionId> {
         let Ok(view) = self.view() else { return Vec::new() };
+        // `factors` has every N that some bucket has, and `untrusted` the partitions that wait for a refill.
         let factors = self.parts.buckets.in_force();
         let untrusted = self.parts.store.recovery().untrusted();
 
@@ -291,6 +306,7 @@ fn to_page(
             None => usage.entry(key.bucket().into()).or_default().add_object(&object, now_us, conflict),
         }
 
+        // An intent is a transaction's provisional change. The page says whether it has met a committed one.
         has_commit |= object.intent().is_some_and(|intent| intent.is_committed());
 
         // No restore needs an intent, and earlier releases could not read the row.

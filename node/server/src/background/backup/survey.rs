@@ -6,6 +6,10 @@
 //! partitions that are empty or unchanged.
 //!
 //! The node that receives the request ([`Backups::survey`]) splits it among the sources ([`Backups::own_survey`]).
+//!
+//! The *writer* is `rondo backup`, or a node that writes a backup itself. It copies each partition in *pages* of rows.
+//! A result, `Surveyed`, names the source and gives the Merkle root as `digest`. `without` lists the regions that the
+//! backup leaves out, because they are out of reach.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,6 +48,7 @@ impl Backups {
         let mut by_source = BTreeMap::<NodeId, Vec<PartitionId>>::new();
         if has_surveys(&view) {
             for partition in partitions.clone() {
+                // `sources` lists the live replicas that have the rows of every bucket, best first.
                 if let Some(&source) = self.sources(&view, partition, &without).first() {
                     by_source.entry(source).or_default().push(partition);
                 }
@@ -94,12 +99,15 @@ impl Backups {
 
     async fn make_survey(&self, partitions: Vec<PartitionId>, without: &[String]) -> Option<Vec<Option<Surveyed>>> {
         let view = self.view().ok()?;
+        // A survey counts against the limit on pages that are read at the same time.
         let _permit = self.pages.try_acquire().ok()?;
 
-        // A bucket lacks keys while it is being converted. So no conversion may be running now, or begin before the
-        // digests are taken.
+        // A bucket lacks keys while it is being converted to another mode. So no conversion may be running now, in
+        // which case this timestamp is `None`. Nor may one begin before the digests are taken, which would change it.
         let converted_us = self.parts.buckets.last_conversion_us()?;
 
+        // This node can serve a partition if it is a replica for every bucket, and is not waiting for a refill. After
+        // catching up, `synced` has the replicas whose writes it has fetched. A partition with too few is dropped.
         let servable = self.servable_partitions(&partitions, without);
         let catching_up = timeout(WORK_MAX, self.catch_up(&view, &servable, without));
         let Ok(Ok(mut synced)) = catching_up.await else { return None };

@@ -33,6 +33,9 @@ impl AntiEntropy {
         }
 
         let now_us = SystemClock.now_us();
+        // The peers with which a page of a repair has been in flight for a long time. Like a hint, that delays reaping.
+        // `on_disk` runs the closure on a blocking thread, and `pair` gives it the store and the keys shared with
+        // `from`.
         let slow_repairs = self.slow_repairs();
         self.on_disk(view, from, move |pair| stability::standing(pair, &partitions, counters, now_us, &slow_repairs))
             .await
@@ -61,8 +64,8 @@ impl AntiEntropy {
 
     /// Merges these stable contexts into the store's. Returns whether they are on disk.
     ///
-    /// `replication` is the leader's value of [`replication`](Self::replication). The contexts are valid only for that
-    /// value, because a bucket with a different N has different replicas.
+    /// `replication` is the leader's value of [`replication`](Self::replication), a hash of the N of all buckets. The
+    /// contexts are valid only for that value, because a bucket with a different N has different replicas.
     pub(crate) async fn join_stable(&self, contexts: Vec<(PartitionId, StableContext)>, replication: u64) -> bool {
         // The store needs a moment from before the check, so that it can notice a change that follows the check.
         let before_check = self.store().stability().moment();

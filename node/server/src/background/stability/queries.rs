@@ -3,6 +3,9 @@
 //! A client's context can name a write that none of the key's rows contains. Either the row has been reaped, or the
 //! write has not reached the replicas yet. `service/objects.rs` tells these cases apart with the two queries here. They
 //! are called on a worker thread, and run their requests on the control thread, which owns the connections.
+//!
+//! `unsettled` leaves out the writes that may have been reaped. `instances_at_rest` tells whether a write can still
+//! arrive.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -40,11 +43,13 @@ impl AntiEntropy {
                 continue;
             }
 
+            // `replication` is a hash of the N of all buckets. Stable contexts are valid only for one value of it.
             let question = Question::StableContexts { partitions: vec![partition], replication: self.replication() };
             let Some((Answer::StableContexts(contexts), _)) = self.ask(replica, &question).await else { continue };
             let stable = contexts.into_iter().next()?;
 
             let mut remaining = context.clone();
+            // This removes the writes that the stable context covers.
             stable.settle(&mut remaining);
             if remaining != *context {
                 return Some(remaining);
@@ -68,6 +73,7 @@ impl AntiEntropy {
 
         let mut requests = Vec::with_capacity(members.len());
         for member in members {
+            // A member's standing has its storage instances and its epoch, and says if it has hints in this partition.
             let question = Question::Standing(vec![view.partition_of(key.token())]);
             let request = self.clone().ask_member(member, question);
             requests.push(self.control.spawn(rondo_host::task(request)));

@@ -5,7 +5,8 @@
 //!
 //! - A hash spreads the keys evenly, so the partitions that were read are a sample that stands for the others.
 //! - A sample could miss a small bucket, so its keys are looked up by name and counted exactly.
-//! - Groups do not spread evenly, so the estimates for grouped buckets come from a [survey](super::survey).
+//! - Groups do not spread evenly, so the estimates for grouped buckets come from a [survey](super::survey), which
+//!   samples every small slice of the ring instead. The caller passes them in.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -55,6 +56,7 @@ impl BucketUsage {
     pub(super) fn add_row(&mut self, key: &Key, envelope: &Bytes, now_us: u64, bucket: &Bucket) -> Option<()> {
         let object = Object::decode_verified(envelope).ok()?;
         self.add_object(&object, now_us, bucket.conflict);
+        // The footprint adds the overhead that each key counts towards a quota.
         self.stored += bucket.footprint().bytes(key, envelope.len());
         Some(())
     }

@@ -55,12 +55,14 @@ impl UsageCounter {
 
     async fn find_largest(self: &Arc<Self>) {
         let began = self.clock.now();
+        // This asks all members, and counts each key once, however many replicas it has.
         let counted = self.of_cluster().await.map(|usage| usage.buckets).unwrap_or_default();
         let members = self.membership.now().members.len();
 
         let mut buckets = Vec::new();
         for (name, usage) in counted {
-            // Releases up to 0.4.0 do not report `stored`, but only the size of the values.
+            // `stored` includes keys, metadata and tombstones. Releases up to 0.4.0 report only `bytes`, the size of
+            // the values.
             let bytes_per_replica = usage.stored.max(usage.bytes);
             let replicas = usize::from(self.properties.get(&name).n.get()).min(members);
 

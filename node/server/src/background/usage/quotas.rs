@@ -5,7 +5,8 @@
 //! [`Ledger`]. A write then only compares that sum with the quota, in [`Quotas::admit`]. A round begins early if writes
 //! are using up a bucket's remaining room quickly.
 //!
-//! If no bucket has a quota, nothing here runs.
+//! When a bucket gets a quota, the store does not know the size of the rows that it already has. A second loop,
+//! `count_existing_rows`, has it count them. If no bucket has a quota, nothing here runs.
 
 mod ledger;
 
@@ -53,7 +54,7 @@ impl ControlMessage for SizesMessage {
 /// Asks a member what the buckets hold in some partitions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Question {
-    /// The words of a [`PartitionSet`].
+    /// A [`PartitionSet`] as a bitmap, in 64-bit words.
     partitions: Vec<u64>,
     /// The `next` of the member's previous report, to get only the sizes that have changed since. 0 at first.
     since: u64,
@@ -168,6 +169,7 @@ impl Quotas {
             let step = worker.work(spawn_blocking(move || store.sizes().count())).await;
 
             match step.expect("invariant: the store does not panic") {
+                // A page is counted. Pause if clients would be slowed down; no peer asks for a longer pause.
                 Ok(Rebuild::Advanced) => pace.before_page(Duration::ZERO).await,
                 Ok(Rebuild::Waiting) => sleep(WRITE_PAUSE).await,
                 Ok(Rebuild::Finished) => {
@@ -235,6 +237,7 @@ impl Quotas {
         let Some(totals) = ledger.add_up(answers, clock.now(), n_of_bucket) else { return false };
 
         let mut sizes = self.sizes.write();
+        // Whole totals name every bucket. Others have only the buckets whose size has changed.
         if totals.is_whole {
             sizes.retain(|name, _| totals.sizes.contains_key(name));
         }

@@ -4,8 +4,8 @@
 //! group, or take it for typical. A *survey* therefore samples differently. The ring is cut into 16,384 *slices*. All
 //! keys of a group are in one slice, and spread evenly within it, so the first rows of a slice stand for its rest.
 //!
-//! A survey reads the first page of every slice that has rows. It spends what is left of its budget on the slices with
-//! the largest unread part, and then scales up what it has read of each.
+//! A survey reads the first page of every slice that has rows. It spends what is left of its budget (a limit on rows,
+//! bytes and time) on the slices with the largest unread part, and then scales up what it has read of each.
 
 use std::collections::{BTreeMap, BinaryHeap};
 
@@ -261,6 +261,7 @@ impl Survey {
 
     /// Whether a group's part of `total` is [`SHARES_MIN`] times what each partition has of the rest, on average.
     fn dwarfs_average_partition(&self, group: u64, total: u64) -> bool {
+        // This is `group >= SHARES_MIN * (rest / partitions)` without the division.
         let rest = total.saturating_sub(group);
         group * self.partitions >= SHARES_MIN * rest
     }

@@ -36,10 +36,12 @@ pub(crate) fn changes_between(old: &Topology, new: &Topology) -> Vec<MemberChang
         changes.extend(role_change(Role::Normal, joined));
     }
 
+    // The places are the replica slots of the regions.
     if old.places() != new.places() {
         changes.push((EventKind::Moved, String::new(), format!("regions {}", new.places())));
     }
 
+    // An epoch also counts the recoveries: the times that an operator let the cluster go on without its lost members.
     let recovery = new.epoch().recovery();
     if recovery > old.epoch().recovery() {
         changes.push((EventKind::Recovered, String::new(), format!("recovery {recovery} of the cluster")));
@@ -52,6 +54,9 @@ pub(crate) fn changes_between(old: &Topology, new: &Topology) -> Vec<MemberChang
 
 /// Finds the resizes that have begun or ended, with the detail of each event. A resize changes the N of a bucket that
 /// has data, or the default N.
+///
+/// The topology has an entry for each resized bucket, and one under the empty name (`Topology::DEFAULTS`) for the
+/// default. An entry is a `Replication`, the N before and after. The two differ only while the resize is running.
 pub(crate) fn resizes_between(old: &Topology, new: &Topology) -> impl Iterator<Item = (EventKind, String)> {
     new.resized_buckets()
         .filter(move |(name, n)| old.resized(name) != Some(*n))

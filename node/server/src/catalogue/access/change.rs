@@ -4,7 +4,8 @@
 //! first. A token's entry is named by a number, its *slot*, and a new token can take the slot of a revoked one.
 //!
 //! A token is *declared* if a client has chosen its text, and may set it again, as `rondo apply` does on every run.
-//! That must not undo a revocation. So the catalogue lists the declared tokens that were revoked, and refuses them.
+//! That must not undo a revocation. So the catalogue lists the declared tokens that were revoked, and refuses them. The
+//! list is the entry `REVOKED`, and has the *short hash* of each token: the first digits of the hash of its text.
 
 use rondo_config::AccessToken;
 use rondo_gossip::catalogue::{Entries, Writes};
@@ -78,7 +79,8 @@ fn revoke_token(entries: &dyn Entries, name: &str) -> Writes {
     let existing = tokens_named(entries, name);
     let mut writes: Writes = existing.iter().map(|&(slot, _)| (slot.into(), None)).collect();
 
-    // The registry gets no list of revoked tokens, because an earlier release would take that entry for a bucket.
+    // Entries that the voters do not decide belong to the gossiped registry. The registry gets no list of revoked
+    // tokens, because an earlier release would take that entry for a bucket.
     if entries.are_decided()
         && let Some((_, text)) = existing.first()
         && let Some(own) = declared_short_hash(text)

@@ -6,6 +6,10 @@
 //!
 //! To tell the two cases apart, the catalogue lists the tokens that have *ended*, by being revoked or replaced. If the
 //! node's own entries list an end that the voters' entries do not, the node revokes that token again.
+//!
+//! A second list, `REVOKED`, has the revoked tokens whose text a client had chosen, so that `rondo apply` cannot set
+//! them again. The node restores that list too. Both lists name a token by its *short hash*, the first digits of the
+//! hash of its text.
 
 use rondo_gossip::catalogue::{Entries, Writes};
 
@@ -39,7 +43,8 @@ pub(crate) fn note(entries: &dyn Entries, writes: &mut Writes) {
     writes.push((ENDED.into(), Some(hashes.join(" "))));
 }
 
-/// The writes that repeat the revocations which `before` has and `after` lacks.
+/// The writes that repeat the revocations which `before` has and `after` lacks. `before` is this node's own entries,
+/// and `after` is the voters' entries that replace them.
 pub(crate) fn lost(before: &dyn Entries, after: &dyn Entries) -> Writes {
     let ended_before = listed(before, ENDED);
     let ended_after = listed(after, ENDED);

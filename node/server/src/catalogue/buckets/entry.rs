@@ -5,6 +5,11 @@
 //!
 //! There is also an older form, which has every property. Release 0.3.0 wrote it, and so does any node that still uses
 //! the gossiped registry. The field [`BEGAN_WITH_DEFAULT`] tells the two forms apart.
+//!
+//! The state records which values are the bucket's *own*, and so do not follow the defaults: `has_own_n`,
+//! `has_own_strict`, and `has_own_levels` for R and W together. Two more fields concern the N with which the bucket
+//! began. `first_default` has it if it was the default. `resized_from` has it once `n` has changed while the bucket
+//! held data, and asks the topology for a *resize*, which moves that data.
 
 use rondo_coordinator::{Bucket, BucketState};
 use rondo_gossip::Entry;
@@ -71,7 +76,8 @@ pub(crate) fn entry_fields(bucket: &Bucket, entries: &dyn Entries) -> Map<String
     }
     fields.extend(json_fields(state));
 
-    // The registry gets the older form. Every release that has a catalogue can read the newer one.
+    // Entries that the voters do not decide belong to the registry, which gets the older form. Every release that has a
+    // catalogue can read the newer one.
     if !entries.are_decided() || fields.is_empty() {
         return fields;
     }

@@ -6,7 +6,12 @@
 //! - If `n` has changed since the bucket got data, the topology moves that data in a *resize*. From then on the
 //!   topology names the bucket, and has its N. The default N is resized in the same way, under the empty name.
 //!
-//! Most buckets simply have the default N. So the functions here only go through the *unusual* ones, a small subset.
+//! Most buckets simply have the default N. So the functions here only go through the *unusual* ones
+//! (`Buckets::unusual`): those that began with an N of their own, are fenced, or are marked for a resize.
+//!
+//! A `Replication` is the N before and after a resize, and `Topology::filled` picks the one whose replicas have all
+//! writes. In a bucket's state, `resized_from` is the mark for a resize, and `first_default` is set if the bucket began
+//! with the default N.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;

@@ -7,6 +7,10 @@
 //! - Its current row equals the row in the replica's own part. Then no majority had a later version, and the row stays.
 //! - The row has changed. The own part may have lagged behind, so the replica asks the other replicas for the row in
 //!   their parts, and merges the versions.
+//!
+//! A *page* is a run of one partition's rows, which a replica sends to a backup in one response. It arrives here as a
+//! `ScannedPage`, with the current rows. `end_before` shortens it, and leaves the rest to the next page. This file has
+//! both sides: `rewind_to_snapshot` asks, and `own_snapshot_rows` responds on the other replicas.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -57,6 +61,8 @@ impl Backups {
     /// This member's part of a snapshot, if it can send the pages of a partition from it.
     pub(in crate::background::backup) fn part_for(&self, id: u64, partition: PartitionId) -> Option<Arc<SnapshotPart>> {
         let part = self.snapshots.lock().part(id)?;
+        // A conversion, which changes the mode of a bucket that has data, replaces all registers of its bucket. A part
+        // from before it is useless.
         if part.converted_us != self.parts.buckets.last_conversion_us() {
             return None;
         }
@@ -140,6 +146,8 @@ impl Backups {
 
         let mut responded = vec![view.this()];
         let mut responses = Vec::new();
+        // The error if the responses do not suffice. `SnapshotLost` says that too few members still hold the snapshot.
+        // It is replaced below if a replica does not respond, because the backup may then try again.
         let mut failure = BackupError::SnapshotLost;
 
         while !replicas.iter().all(|replicas| meets_every_majority(replicas, |node| responded.contains(&node))) {

@@ -6,7 +6,7 @@
 //! keys. Its *mark* is a number that changes whenever it stores such an intent.
 //!
 //! The members pause new transactions, but that proves nothing: a member that is cut off does not know of the pause.
-//! The proof takes three rounds, each of which begins after the previous one has ended:
+//! The proof takes three *rounds*. In each, this node sends one step to all members and waits for their responses:
 //!
 //! 1. Each member reports its mark, and whether it is quiet.
 //! 2. Each member takes its snapshot.
@@ -20,6 +20,10 @@
 //! | before round 1 | All of it. The witness was quiet, so the primary was released, and a majority had each new version. |
 //! | between rounds 1 and 3 | This cannot happen, because its mark would have changed. |
 //! | after round 3 | Nothing. A majority has the intents before the commit is sent, so a witness would have had one. |
+//!
+//! The steps of the three rounds are `Pause` (or `Look`, when the round is repeated), `Take` and `Look`. A member
+//! responds to each with its `Standing`: its mark, whether it is quiet, and its epoch. `Confirm` then makes the
+//! snapshot readable. The backup's later requests to renew and release it also pass through this file.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -67,6 +71,7 @@ impl Backups {
         answer.await.map_err(|_| BackupError::NotServing)?
     }
 
+    /// Carries out the request on the control thread, which owns the connections to other nodes.
     async fn direct_snapshot(self: Arc<Self>, request: SnapshotRequest) -> Result<SnapshotAnswer, BackupError> {
         let view = self.view()?;
 
@@ -163,6 +168,7 @@ impl SnapshotAttempt {
             let taken = self.round(before.keys().copied(), SnapshotStep::Take).await;
             let after = self.round(taken.keys().copied(), SnapshotStep::Look).await;
 
+            // Does every majority of every register's replicas include a witness?
             if self.backups.meet_majorities(&self.view, |node| is_witness(node, &before, &after)) {
                 return Ok(after);
             }

@@ -67,6 +67,7 @@ impl Backups {
         synced: &[NodeId],
         without: &[String],
     ) -> Result<(), BackupError> {
+        // `in_force` has every N that some bucket has, and `all` is the partition's replicas for one of them.
         for n in self.parts.buckets.in_force() {
             let all = view.placement_of(partition, n).read_set();
             if are_enough_synced(all, synced) {
@@ -75,6 +76,7 @@ impl Backups {
 
             // If the backup leaves out some of the replicas, it only needs the writes that a majority has acknowledged
             // within each remaining region.
+            // `remaining` is the replicas outside the regions in `without`.
             let remaining = replicas(view, partition, n, without);
             let leaves_some_out = remaining.len() < all.len();
             let mut by_region = remaining.chunk_by(|one, other| view.region(*one) == view.region(*other));
@@ -125,6 +127,7 @@ impl Backups {
             let HintedRows { mut rows, next } = page;
             rows.retain(|(row, _)| is_replica_of_row(&self.parts.buckets, view, row));
             if !rows.is_empty() {
+                // `Sender::Any` selects the rules of an ordinary repair.
                 let merged = merge::merge_rows(&self.parts.store, rows, Sender::Any, Durability::Fsync).await;
                 if merged.is_none() {
                     return Err(interrupted(view, partition, view.this(), "cannot store the hints of other nodes"));
@@ -138,7 +141,8 @@ impl Backups {
         Ok(())
     }
 
-    /// Fetches a page of a member's hints. Also returns how many of the partitions have no further hints.
+    /// Fetches a page of a member's hints. Also returns how many of the partitions, counted from the first, have no
+    /// further hints. The cursors, `from` and the page's `next`, are positions in the first partition that is not done.
     async fn fetch_hints(
         &self,
         view: &View,

@@ -51,8 +51,9 @@ pub(super) struct Ledger {
     shares: BTreeMap<NodeId, Share>,
     /// The members with a fault, each with the time until which it is avoided.
     faults: BTreeMap<NodeId, (Fault, Now)>,
-    /// The largest number of replicas that were skipped at the head of any partition's replica list. A bucket whose N
-    /// is no greater has keys that no member reports.
+    /// The largest number of replicas that were skipped at the head of any partition's replica list, because of a
+    /// fault. A bucket whose N is no greater has keys that no member reports. For example, if a partition's second
+    /// replica reports in place of the first, it has none of the keys of a bucket with N=1.
     skipped_replicas_max: u8,
     totals: BTreeMap<String, Total>,
 
@@ -104,6 +105,7 @@ impl Ledger {
         // The first replicas are the same for every N, so an earlier replica has the keys of more buckets.
         let replicas = view.placement_of(partition, view.topology().n()).read_set();
 
+        // `None` sorts before any fault, so the minimum is the replica with the least fault, and of those the first.
         let ranked =
             replicas.iter().zip(0..).map(|(&replica, position)| (self.fault(view, replica), position, replica));
         let (fault, position, replica) = ranked.min()?;
