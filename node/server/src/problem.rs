@@ -7,6 +7,13 @@
 //!
 //! Members send their problems to each other by the names of the variants and fields (`problem/wire.rs`). So a new
 //! variant can go anywhere, and a released one must keep its names and its meaning.
+//!
+//! Some terms in the variants:
+//!
+//! - A *recovery* (`rondo recover`) continues the cluster without members that are permanently lost.
+//! - A *conversion* changes the mode or the N of a bucket that has keys. It copies them aside and writes them back.
+//! - A *move* copies partitions to their new replicas after the topology has changed.
+//! - The *verdict* is the overall health of the cluster. `degrades` and `stores_nothing` say how a problem affects it.
 
 mod remedy;
 mod sentence;

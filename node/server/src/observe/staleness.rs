@@ -8,6 +8,9 @@
 //! A node can measure only round trips. So the one-way delay to a replica is taken to be half the round trip of a read.
 //! The rest of a write's round trip, which includes the commit, is the time until the write can be read there.
 //! docs/internals/staleness.md lists the other assumptions.
+//!
+//! A second simulation uses the same latencies to estimate how long a read or a write waits for 1 to N replicas. So a
+//! report shows both what a larger quorum gains and what it costs.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -202,6 +205,7 @@ fn add_write_trial(
 
     let mut times_ms = Vec::with_capacity(n);
     for other in chosen {
+        // The quantile at a random fraction is a random draw from the measured latencies.
         times_ms.push(other.writes.quantile_ms(random.random()));
     }
     times_ms.push(own.writes.quantile_ms(random.random()));
@@ -248,6 +252,7 @@ fn estimates(own: &ReplicaLatencies, others: &[ReplicaLatencies], n: usize) -> V
             let is_small = r.max(w) <= QUORUM_MAX;
             let can_be_stale = r + w <= n;
             if is_small || can_be_stale {
+                // The read asks the R replicas that are nearest to its coordinator.
                 let staleness = trials.staleness(r, w, ReadsFrom::Nearest);
                 estimates.push(Estimate::of(r, w, &staleness));
             }

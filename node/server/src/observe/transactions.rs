@@ -2,6 +2,8 @@
 //!
 //! An *intent* is a change that a transaction has prepared in a row. It stays there until it is applied or dropped,
 //! according to the transaction's outcome.
+//!
+//! An intent counts as *stuck* once it has been on this node's disk for more than ten seconds.
 
 use std::fmt::{self, Debug};
 use std::sync::Arc;

@@ -2,6 +2,9 @@
 //!
 //! A remedy follows the sentence that says what is wrong (`sentence.rs`), and its "it" or "they" refers to that
 //! sentence. It has no final full stop. The main function is one table, in which the first arm that matches wins.
+//!
+//! The variants and their fields are described in `problem.rs`. The *audience* is the client that asks, whose access
+//! token may not see every bucket.
 
 use rondo_antientropy::Delay;
 use rondo_coordinator::WaitReason;
@@ -33,9 +36,11 @@ impl Problem {
                  counters may go backwards: rondo bucket accept-loss {}",
                 bucket_arg(bucket)
             ),
+            // The keys are still being copied aside, so the bucket is unchanged.
             Self::BucketConverting { bucket, written: None, .. } => {
                 format!("Wait, or reopen the bucket as it was: rondo bucket convert {} --cancel", bucket_arg(bucket))
             }
+            // The keys are being written back, and no replica has a part of the copy that was made of them.
             Self::BucketConverting { bucket, waits_for: Some(WaitReason::Copy), .. } => format!(
                 "Bring back the nodes that had it. Or give up the remaining keys, and restore them from a backup: \
                  rondo bucket convert {} --cancel --accept-loss",
@@ -56,6 +61,7 @@ impl Problem {
                 let command = format!("rondo bucket set {} n={}", bucket_arg(bucket), room.replicas());
                 format!("{}, or lower its N: {command}", room.enlargement())
             }
+            // The member does not respond, or keeps a hint for another member.
             Self::ReapingDelayed { delay: Delay::NoAnswer | Delay::Hint, .. } | Self::DocumentsKept { .. } => {
                 "They are cleaned up once that member responds or is removed".into()
             }
@@ -218,7 +224,8 @@ impl Problem {
             Self::PodsMissing { remedy, .. } => remedy.clone(),
             Self::PodForbidden { .. } => "Grant that permission, or rerun the helm command that failed".into(),
 
-            // The remedy of a later release may repeat the names of its sentence.
+            // `Worded` is a problem that another release has sent as text. If its sentence is hidden from this
+            // audience, so is its remedy, which may repeat the names in the sentence.
             Self::Worded { .. } if self.hidden_subject(audience) == Some(Subject::Unknown) => {
                 "Run rondo status with an admin token".into()
             }

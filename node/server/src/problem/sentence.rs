@@ -24,6 +24,8 @@ const BUCKETS_MAX: usize = 5;
 impl Problem {
     /// What is wrong, without the names that the audience may not know.
     pub(crate) fn sentence(&self, audience: &dyn Audience) -> String {
+        // A problem about a key, an index, a group or an access token that the audience may not know gets a fixed
+        // sentence without any names.
         if let Some(subject) = self.hidden_subject(audience) {
             return subject.placeholder().into();
         }
@@ -225,6 +227,7 @@ impl Problem {
             Self::PodsMissing { description, .. } => description.clone(),
             Self::PodForbidden { error } => format!("Kubernetes rejected a request: {error}"),
 
+            // A problem that a member of another release has sent as text.
             Self::Worded { advice, .. } => advice.problem.clone(),
         }
     }
@@ -348,6 +351,7 @@ fn expiry_in_words(at_s: i64, has_expired: bool) -> String {
     }
 }
 
+/// In a cluster with regions, the full name of a zone includes its region. This names the two separately.
 pub(super) fn zone_in_words(zone: &str) -> String {
     match region_of(zone) {
         Some(region) => format!("zone {} of region {region}", zone_within(zone)),

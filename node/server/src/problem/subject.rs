@@ -86,6 +86,7 @@ impl Problem {
             Self::IndexUnfinished { bucket, .. } => Subject::Index { bucket: bucket.clone() },
             Self::LargeGroup { bucket, .. } => Subject::Group { bucket: bucket.clone() },
             Self::TokenExpires { .. } => Subject::Token,
+            // A problem that a member of another release has sent as text. It has no subject if all may see it.
             Self::Worded { subject, .. } => subject.clone()?,
             _ => return None,
         };

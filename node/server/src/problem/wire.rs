@@ -3,6 +3,10 @@
 //! Members may run different releases, so the receiver may not know a variant. A problem therefore travels as JSON,
 //! together with its text and its consequences. If the receiver cannot parse the JSON, it keeps the rest as a
 //! [`Problem::Worded`]. Below cluster version 11, members send only the text, an [`Advice`].
+//!
+//! The *consequences* are two flags: `stores_nothing` means that the member counts for no write quorum, and `degrades`
+//! that the cluster is not healthy. A problem's *subject* is the key, index, group or access token that it names, which
+//! decides who may see its text. An *audience* is such a reader.
 
 use rondo_api::reports::ReportedProblem;
 use rondo_api::{Advice, Check};

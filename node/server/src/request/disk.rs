@@ -7,6 +7,8 @@
 //!
 //! Writes of *bulky* keys, such as those with much JSON, have a second pool of threads. Otherwise a few of them would
 //! use up the time of all other jobs.
+//!
+//! Separately, the memory of the jobs is bounded: only a few threads of a pool may load a *large row* at the same time.
 
 mod job;
 
@@ -125,6 +127,7 @@ impl Disk {
     ) -> std::io::Result<Arc<Self>> {
         // A long timeout for peers means that they may have to wait for the CPU, and then these threads do too. So the
         // time limit keeps its ratio to that timeout.
+        // The limit is a fifth of the shortest timeout that peers use, and at least `PATIENCE`.
         let patience = PATIENCE.max(peer_timeout_min / 5);
         let bulky_patience = BULKY_PATIENCE.max(patience);
 
@@ -159,6 +162,7 @@ impl Disk {
             refused_total: AtomicU64::new(0),
         });
 
+        // The simulator uses no threads here. It runs each job with `work_once` instead.
         if !simulation::is_running() {
             pool.start_thread(0)?;
         }

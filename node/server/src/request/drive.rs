@@ -5,6 +5,14 @@
 //!
 //! A machine runs in the task of its client's request. After the response, or when the client disconnects, it continues
 //! in a task of its own. So the remaining work, such as writing to the third replica or a repair, is always completed.
+//!
+//! The file also has the helpers with which a running machine reacts to two things:
+//!
+//! - A replica is late. A read may then *hedge*, that is, ask an additional replica. Timeouts stretch with the *pace*
+//!   of the other nodes, which is the time that they currently take to respond or to sync their disks.
+//! - The key's partition has moved, or its bucket's N has changed, since the request chose its replicas.
+//!
+//! A `View` is this node's immutable snapshot of the topology and of which members are up.
 
 mod conversions;
 mod fences;
@@ -75,6 +83,7 @@ pub(crate) struct Driver {
     pub(crate) evaluators: Arc<SharedEvaluators>,
     /// The transactions of all workers.
     pub(crate) transactions: Arc<Transactions>,
+    /// Whether this node is drained, which means that it still serves but tells clients to go elsewhere.
     pub(crate) drain: Arc<DrainState>,
     /// A request that takes at least this long is logged as slow. With `None`, no request is.
     pub(crate) slow: Option<Duration>,
@@ -94,6 +103,7 @@ impl Driver {
         request.follow_n(self.buckets.first_n(request.key.bucket()));
 
         if request.change.condition.is_some() {
+            // If this node is stopping, it leaves the evaluation of the condition to another replica.
             request.locality.conditions = self.buckets.get(request.key.bucket()).conditions;
             request.locality.is_stopping = self.evaluators.is_stopping();
         }
@@ -113,7 +123,8 @@ impl Driver {
         self.read_as(request, view, trace, |started, _| started)
     }
 
-    /// Starts a [`SettledRead`].
+    /// Starts a [`SettledRead`], which responds only once R replicas have what it returns. If they differ, it waits for
+    /// the read repair.
     pub(crate) fn read_settled(
         self: &Arc<Self>,
         request: ReadRequest,
@@ -132,8 +143,9 @@ impl Driver {
     ) -> impl Future<Output = Answered<ReadAnswer>> + Send + use<M> {
         tracing::trace!(target: "rondo::step", "start a Read for {:?}", request.key);
 
-        // The response must cover the context that the client has already seen. The read need not look for the writes
-        // that every replica is known to have seen, because their row may have been reaped.
+        // The response must cover `at_least`, the context that the client has already seen. The read need not look for
+        // the writes that every replica is known to have seen, because their row may have been reaped. `unsettled` is
+        // the context without those writes. An earlier step may already have removed some of them.
         if let Some(context) = &request.at_least {
             let remaining = match request.unsettled.take() {
                 Some(unsettled) => *unsettled,
@@ -143,10 +155,14 @@ impl Driver {
             request.unsettled = Some(Box::new(unsettled));
         }
 
+        // Each read earns a twentieth of the credit for one hedge.
         self.hedges.earn();
         let now = self.clock.now();
 
-        // The future is moved several times, so it keeps only these parts of the bucket's rule and of the request.
+        // The bucket's `rule` says which generation is in force. `readable_since` changes whenever the bucket is
+        // converted to another mode, and a read that overlaps a conversion fails below.
+        //
+        // The future is moved several times, so it keeps only these parts of the rule and of the request.
         let rule = self.local.store().buckets().rule_of(request.key.bucket());
         let generation = rule.generation;
         let readable_since = rule.readable_since();
@@ -222,6 +238,8 @@ impl Driver {
     }
 
     /// Calls `compare` with what a request needs to find out whether other replicas would be quicker than a late one.
+    /// `probe` checks whether the awaited replica still responds, and measures the others. `pace_of` returns the result
+    /// for one peer.
     pub(super) fn with_measure(&self, view: &View, compare: impl FnOnce(Measure<'_>)) {
         compare(Measure {
             view,

@@ -34,7 +34,7 @@ pub(super) struct HeldTicket {
 }
 
 impl SharedEvaluators {
-    /// Gives a conditional write on the key with this token its position in the order of all nodes' writes.
+    /// Gives a conditional write on the key with this token (its hash) its position in the order of all nodes' writes.
     pub(super) fn take_ticket(self: &Arc<Self>, token: Token) -> HeldTicket {
         HeldTicket { evaluators: self.clone(), token, ticket: self.0.lock().take_ticket(token) }
     }
@@ -77,7 +77,8 @@ impl SharedEvaluators {
         })
     }
 
-    /// Responds to another evaluator that asks for permission. See [`Evaluators::permits`].
+    /// Responds to another evaluator that asks whether its write may go ahead. `asker` is that write's ticket and its
+    /// node, which repeats the request until the response is true.
     pub(super) fn permits(&self, this: NodeId, token: Token, asker: (Ticket, NodeId), now: Now) -> bool {
         self.0.lock().permits(this, token, asker, now)
     }

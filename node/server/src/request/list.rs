@@ -44,6 +44,8 @@ impl Driver {
         let mut json_bytes = 0;
 
         let (mut list, mut actions) = List::start(request, view, &self.options, self.clock.now());
+        // The *failover delay* is how long a request waits for a node that has stopped responding before it uses
+        // another. It comes from measured response times, and is `None` before the first measurement.
         let mut stall_check_at = match view.failover_delay() {
             Some(delay) => self.clock.now() + delay,
             None => Now::MAX,
@@ -136,6 +138,7 @@ impl Driver {
         let reply = Box::new(move |result| {
             deliver(match result {
                 Ok(ReplicaReply::Listed(page)) => page_event(page),
+                // The machine has asked this replica only for a checksum of its page.
                 Ok(ReplicaReply::Value(ReplicaValue::Digest(digest))) if want == Want::Digest => {
                     ListEvent::Digest { stream, digest }
                 }

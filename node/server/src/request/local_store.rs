@@ -10,6 +10,9 @@
 //!   replicas by now, the result is [`StoreError::Moved`].
 //! - Just before the store writes, it calls a `claim` function. That returns the callback for the end of the write, or
 //!   `None` to cancel the write because it has become too late.
+//!
+//! The methods from `propose` to `learn` serve linearizable buckets. The leader of a round *proposes* a new version,
+//! the other replicas *accept* it, and a replica *learns* a version that a majority already has.
 
 use std::sync::Arc;
 
@@ -59,6 +62,8 @@ impl LocalStore {
     ///
     /// Nothing is written unless `may_begin` is true. It is checked at the start, and again once the store has admitted
     /// the write and read the current object.
+    ///
+    /// `hint_for` names the unreachable replicas for which the result is also kept as a hint.
     #[allow(clippy::too_many_arguments, reason = "the parts of one write, passed on")]
     pub(crate) fn update(
         &self,
@@ -113,6 +118,9 @@ impl LocalStore {
 
     /// Performs a replica's write ([`Store::merge`]). `merged` is called when the write has failed, or when it is
     /// durable. In that case it gets the concurrent versions that were kept beside the new one.
+    ///
+    /// `base` is the digest of the row that the coordinator's write replaced. If this node's row has the same digest,
+    /// the store can merge without decoding its receipts.
     pub(crate) fn merge(
         &self,
         key: Key,
@@ -145,6 +153,9 @@ impl LocalStore {
 
     /// Carries out a request on a register as its leader ([`Registers::propose`]). `proposed` gets the result. If the
     /// result is `Ok`, `durable` is called too, either before or after `proposed`.
+    ///
+    /// `consulted` is what a majority of the replicas holds of the key. The leader needs it when it touches the key for
+    /// the first time in its round.
     pub(crate) fn propose(
         &self,
         proposal: Proposal,
@@ -196,7 +207,8 @@ impl LocalStore {
         });
     }
 
-    /// Like [`accept`](Self::accept), but writes even if the free space is below the reserve.
+    /// Like [`accept`](Self::accept), but writes even if the disk is so full that only its reserve of free space is
+    /// left.
     pub(crate) fn accept_into_reserve(
         &self,
         key: Key,
@@ -293,7 +305,8 @@ impl LocalStore {
         self.disk.submit(MergeJob::hint(target, key, object, durability, kept));
     }
 
-    /// Like [`keep_hint`](Self::keep_hint), for a write that is stored here already ([`Hints::admit_missed_write`]).
+    /// Like [`keep_hint`](Self::keep_hint), for a write that is stored here already ([`Hints::admit_missed_write`]). No
+    /// client waits for such a hint, so it is refused if disk space is short, and anti-entropy repairs the replica.
     pub(crate) fn keep_own_hint(
         &self,
         target: NodeId,

@@ -2,6 +2,9 @@
 //!
 //! A page is a scan of many rows. Pages are read on separate threads, so that they block no worker, and only a few at a
 //! time, so that they leave the disk free for other requests. The other pages wait in a bounded queue.
+//!
+//! The file also slows down the listings that this node coordinates: while pages are queued, `wait_for_turn` holds a
+//! new listing back. It does so only while the disk is *quick*, that is, neither hung nor far behind.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -102,6 +105,7 @@ impl Pages {
             let rows_max = query.rows_max as usize;
             match query.want {
                 Want::Object | Want::Digest => store.list(range, planned, rows_max, PAGE_BYTES_MAX),
+                // The page comes from the hints that this node keeps for other nodes.
                 Want::Hinted => store.hints().list(range, rows_max, PAGE_BYTES_MAX),
             }
         })

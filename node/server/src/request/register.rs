@@ -9,6 +9,9 @@
 //!
 //! A key can hold an *intent*, the lock of an unfinished transaction. This file leaves intents as they are. A client's
 //! request comes here through `transaction/resolving.rs`, which resolves them.
+//!
+//! Besides the requests of clients, this file *settles* keys for anti-entropy: it brings all replicas of a register to
+//! the same version.
 
 mod acceptor;
 mod elections;
@@ -69,6 +72,8 @@ impl Driver {
         mut view: Arc<View>,
         trace: Option<Arc<Trace>>,
     ) -> (Answered<RegisterAnswer>, RegisterRequest) {
+        // The bucket's generation when the request begins. `check_unconverted` fails a read if the bucket has changed
+        // its mode since then.
         let rule = self.local.store().buckets().rule_of(request.key.bucket());
         let is_read = matches!(request.operation, Operation::Read);
 
@@ -83,6 +88,7 @@ impl Driver {
         let key = request.key.clone();
         let n = request.n;
         let deadline = request.deadline;
+        // The number of the last recovery (`rondo recover`) that gave up a majority of the replicas of some keys.
         let last_loss = view.topology().last_loss(n);
         let began = self.clock.now();
 
@@ -136,8 +142,8 @@ impl Driver {
                     let (step, event) = event.expect("invariant: `events` keeps the channel open");
                     steps.note_of_register(took, &event);
 
-                    // After a setback, the leader may have failed for lack of time. As before a wake-up, it gets more
-                    // time if the other replicas are no quicker.
+                    // The leader may have failed the request for lack of time. It gets more time if the other replicas
+                    // are no quicker, which `compare` measures. The same happens below, when the timer expires.
                     if matches!(&event, RegisterEvent::Reply { result: Ok(reply), .. } if reply.may_have_timed_out()) {
                         self.with_measure(&view, |measure| register.compare(measure, now));
                     }
@@ -169,6 +175,7 @@ impl Driver {
         }
 
         let (Operation::Write(change) | Operation::Add(.., change)) = &mut request.operation else { return };
+        // 0 means that no time is set. Forwarded requests carry the time from the cluster version `CONFIRMATIONS` on.
         if change.attempt.asked_us == 0 && view.cluster_version() >= ClusterVersion::CONFIRMATIONS {
             // The fastest clock counts, so that earlier writes have earlier receipts.
             change.attempt.asked_us = self.local.store().clock().fastest_us();
@@ -183,6 +190,7 @@ impl Driver {
             n: self.buckets.get(key.bucket()).n,
             key: key.clone(),
             operation: Operation::Settle,
+            // No version counter of the key is known.
             reached: 0,
             was_attempted: false,
             is_leased: false,
@@ -192,6 +200,7 @@ impl Driver {
         let planned = view.placement(key.token(), request.n).since;
 
         let object = match self.register(request, view, None).await.result? {
+            // All versions of a register are numbered under the one actor `REGISTER`.
             RegisterAnswer::Read(read) if read.object.context.highest(ActorId::REGISTER) >= counter => read.object,
             // The replica that has the version with this counter has responded to the leader too late.
             _ => return Err(Failure::Busy),
@@ -214,6 +223,7 @@ impl Driver {
                 let deliver = context.deliverer(step);
                 self.elect(key.token(), n, above, failed_in, move |elected| deliver(RegisterEvent::Elected(elected)));
             }
+            // Records that a majority has this version, or a later one.
             RegisterAction::NoteVersion { dot, confirmed_in } => {
                 self.local.store().registers().note_version(key, dot, confirmed_in);
             }

@@ -5,6 +5,9 @@
 //!
 //! Each operation carries `planned`, the epoch of the topology for which it was planned. If its partition has other
 //! replicas by now, the reply names them, so that the coordinator can continue with them (C15).
+//!
+//! The siblings of one key can be very large. So a read or a forwarded write of such a key first reserves memory for
+//! them, and is refused if there is no room.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,6 +46,7 @@ pub(crate) fn receive(
     let age = time_queued(&request, arrival.remaining) + arrival.travelled;
 
     if let ReplicaRequest::Merge { key, .. } = &request {
+        // The sender may not have this write on its own disk yet, so the store remembers who sent it.
         driver.local.store().peer_disks().note_write(from, key);
     }
 
@@ -114,6 +118,7 @@ fn serve(
     arrival: Arrival,
     reply: ReplyTo,
 ) {
+    // Without a view, this node does not know the cluster's topology yet.
     let Some(view) = view else { return reply(Ok(ReplicaReply::Refused(Refusal::Storage))) };
     let Arrival { planned, trace, .. } = arrival;
 
@@ -133,10 +138,12 @@ fn serve(
         ReplicaRequest::Deliver { key, object } => merge_delivered_hint(driver, &view, key, object, planned, reply),
         ReplicaRequest::Read { key, want: Want::Hinted } => read_hints(driver, key, reply),
         ReplicaRequest::Read { key, want } => read(driver, key, want, planned, reply),
+        // The reply also names the other nodes that have recently read this key to evaluate a condition.
         ReplicaRequest::ReadForCondition { key, want } => {
             let reply = driver.evaluators.on_read(key.token(), from, reply, driver.clock.now());
             read(driver, key, want, planned, reply);
         }
+        // Another evaluator of the key asks whether its conditional write may go ahead of those on this node.
         ReplicaRequest::MayEvaluate { key, ticket } => {
             let is_permitted = driver.evaluators.permits(view.this(), key.token(), (ticket, from), driver.clock.now());
             reply(Ok(ReplicaReply::MayEvaluate(is_permitted)));
@@ -162,8 +169,8 @@ fn merge_delivered_hint(driver: &Arc<Driver>, view: &View, key: Key, object: Byt
         return reply(Ok(ReplicaReply::Refused(Refusal::NotReplica)));
     }
 
-    // A hint from a generation that has ended would be refused for ever. With `Epoch::ANY`, the store keeps it as a
-    // late write instead.
+    // A hint from a generation that has ended would be refused for ever. With `Epoch::ANY`, which the store never
+    // refuses, it is kept as a *late write* instead: one from before the bucket changed its mode.
     let is_generation_open = driver.local.store().buckets().is_open_for(&key, &object);
     let planned = if is_generation_open { planned } else { Epoch::ANY };
 
@@ -213,6 +220,7 @@ fn read_digest(driver: &Arc<Driver>, key: Key, planned: Epoch, reply: ReplyTo) {
         }
 
         reply(Ok(match read {
+            // The digest was available without loading the row's values.
             Ok(Found::InSummary(digest)) => ReplicaReply::Value(ReplicaValue::Digest(digest)),
             Ok(Found::Row(stored)) => within_budget(&driver, reply_to_read(Ok(stored), Want::Digest)),
             Err(error) => reply_to_read(Err(error), Want::Digest),
@@ -247,6 +255,7 @@ fn within_budget(driver: &Driver, mut reply: ReplicaReply) -> ReplicaReply {
 
 /// Reserves memory for a row of this size and for its copy in the reply, if there is room now.
 fn reserve_reply(driver: &Driver, bytes: usize) -> Option<Reservation> {
+    // `None`: the memory is not charged to any access token.
     let memory = driver.replies.reservation(None);
     if memory.resize_at_once(2 * bytes) { Some(memory) } else { None }
 }
@@ -312,6 +321,7 @@ fn serve_forwarded(
     };
 
     // A refusal must reach the sender before it gives up on this node, or it could not tell that nothing was written.
+    // So the write waits for at most half of the time that is left for it to begin.
     let patience = Duration::from_millis(write.start_within_ms.into()).saturating_sub(age) / 2;
     let arrived_at = driver.clock.now();
 

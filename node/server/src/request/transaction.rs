@@ -53,6 +53,8 @@ pub struct Transactions {
 
 /// What this node has done about transactions since its start, and what is under way.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+///
+/// The *sweeper* is the background task that looks for intents on this node's disk, and resolves those left behind.
 pub struct TransactionStatus {
     /// Transactions whose checks and writes have succeeded, with their retries.
     pub committed: u64,
@@ -137,6 +139,7 @@ impl Driver {
         cluster_version: ClusterVersion,
         trace: Option<Arc<Trace>>,
     ) -> Result<ReadyTransaction, TransactionFailure> {
+        // The time of the request, by the fastest clock of any member.
         request.attempt.asked_us = self.local.store().clock().fastest_us();
 
         let keys = request.locked_keys(cluster_version);
@@ -159,6 +162,7 @@ impl Driver {
         memory: Arc<Reservation>,
     ) -> TransactionResult {
         let ReadyTransaction { request, cluster_version, turns, trace } = ready;
+        // `vital` makes a panic in the work end the process, and not just this request.
         let sizes = vital(self.reserve(&request, &memory)).await.ok_or_else(over_budget)?;
 
         // The transaction runs in a task of its own, so that a client that disconnects leaves no intents.
@@ -178,12 +182,14 @@ impl Driver {
     async fn coordinate_in_turn(self: Arc<Self>, admitted: AdmittedTransaction, turns: Turns) {
         // A transaction that is stuck on one key must not hold up those that only share another key with it. After this
         // time, they may abort it.
+        // `patience` is how long a transaction may be undecided. Large rows get extra time.
         let patience = self.patience() + admitted.sizes.time_to_write();
 
         let turns = Mutex::new(turns);
         let mut work = Box::pin(vital(self.coordinate(admitted, &turns)));
         let is_done = tokio::time::timeout(patience, &mut work).await.is_ok();
 
+        // Gives up the turn on all keys.
         turns.lock().keep_only(None);
         if !is_done {
             work.await;
@@ -196,6 +202,7 @@ impl Driver {
     async fn coordinate(self: &Arc<Self>, admitted: AdmittedTransaction, turns: &Mutex<Turns>) {
         let AdmittedTransaction { request, cluster_version, trace, mut sizes, memory, client } = admitted;
         let only_reads = request.lines.iter().all(Line::reads);
+        // `errand` holds what all calls of this transaction share, above all their deadline.
         let mut errand =
             CallContext { began: self.clock.now(), deadline: request.deadline, trace, caller: Caller::Client };
 
@@ -239,8 +246,9 @@ impl Driver {
                 errand.deadline = self.clock.now() + TIDYING_MAX + sizes.time_to_write();
             }
 
-            // The primary's key keeps its turn until its intent is removed. Otherwise this node's transactions could
-            // hold a busy key without any pause, and other requests would starve.
+            // `last_key` returns the primary's key while the other intents are being applied, and their turns can then
+            // pass on. The primary's key keeps its turn until its intent is removed. Otherwise this node's transactions
+            // could hold a busy key without any pause, and other requests would starve.
             if let Some(primary) = transaction.last_key() {
                 turns.lock().keep_only(Some(primary));
             }
@@ -273,7 +281,8 @@ impl Driver {
         }
     }
 
-    /// The conditions under which a transaction runs on this node.
+    /// The conditions under which a transaction runs on this node: how many keys it may read at once to check them, how
+    /// often it may reread its unlocked keys to validate them, and whether the wall clock can be trusted for TTLs.
     fn terms(&self, cluster_version: ClusterVersion, sizes: &Sizes) -> Terms {
         Terms {
             cluster_version,
@@ -344,6 +353,7 @@ impl Driver {
         sizes: &Sizes,
         errand: &mut CallContext,
     ) {
+        // `look_at_keys` returns a read of each key that the transaction locks.
         for chunk in sizes.chunks(transaction.look_at_keys(), |read| &read.key) {
             for reads in chunk.chunks(READS_AT_ONCE) {
                 errand.deadline = self.clock.now() + TIDYING_MAX;

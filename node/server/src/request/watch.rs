@@ -13,6 +13,9 @@
 //!
 //! A watch covers a *scope*, which is a whole bucket or one partition of it (`scope`, `groups`). It depends only on the
 //! members that may have the scope's writes, its *witnesses* (`witnesses`).
+//!
+//! A `WatchedBucket` holds what all watchers of one scope share, including how far each member's log has been read. A
+//! *page* is one response's part of a log.
 
 mod backlog;
 mod bucket;
@@ -256,6 +259,7 @@ impl Watches {
     ) -> Option<Vec<Option<ChangePage>>> {
         let view = self.membership.now().view.clone();
         let is_this_node = view.as_ref().is_some_and(|view| view.this() == node);
+        // Logs report expired values from the cluster version `SELECTIONS` on, which came with release 0.2.0.
         let with_expiries = view.is_some_and(|view| view.cluster_version() >= ClusterVersion::SELECTIONS);
 
         if is_this_node {
@@ -284,7 +288,8 @@ impl Watches {
             let present = view.topology().members().iter().map(|member| member.id).collect();
             let previous = std::mem::replace(members, present);
 
-            // Of the previous members, only those that are no longer members stay in `departed`.
+            // All previous members are added, and the present ones are then removed again. So are those that left
+            // longer ago than logs are kept.
             let now_us = SystemClock.now_us();
             departed.extend(previous.into_iter().map(|node| (node, now_us)));
             departed.retain(|node, left_us| *left_us + KEPT.as_micros() as u64 > now_us && !members.contains(node));
@@ -309,7 +314,7 @@ impl Watches {
         }
 
         // With another `conflict` property, reads show other values without any write, so that is a gap. A change feed
-        // reports this gap itself, by beginning a new period.
+        // reports this gap itself, by beginning a new *period*, in which the earlier ids are not valid.
         let has_other_conflict = state.witnesses_basis.as_ref().is_some_and(|(_, old)| old.conflict != bucket.conflict);
         if has_other_conflict && state.feed.is_none() {
             watched.report(WatchEvent::gap(state.id));
@@ -325,7 +330,7 @@ impl Watches {
         let view = self.membership.now().view.clone();
         let mut bucket = self.buckets.get(&scope.bucket);
 
-        // A provisional watch does without the change feed.
+        // A watch is *provisional* if too few replicas were up to read the change feed. It does without the feed.
         if scope.is_provisional {
             Arc::make_mut(&mut bucket).keep_changes = None;
         }

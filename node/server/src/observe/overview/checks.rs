@@ -3,6 +3,10 @@
 //!
 //! Each check looks at the present state, so a problem disappears as soon as its cause does. The checks for work that
 //! is stuck also need to know for how long nothing has changed, which a [`Standstill`] remembers between two calls.
+//!
+//! The stuck work can be hints, votes or a *move*: the copying of partitions to new replicas after the members or an N
+//! have changed. The checks are methods of `Reporter`, the one object in each node that reports on its state. Its field
+//! `parts` holds the node's components.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,9 +42,11 @@ pub(super) struct Checks {
     added: Mutex<Vec<AddedCheck>>,
     /// Follows the number of delivered hints, while there are hints for a member that is up.
     hints: Mutex<Standstill<u64>>,
+    /// Follows the progress of a move, while there is one.
     moves: Mutex<Standstill<MoveMark>>,
     /// Follows the epoch, while this node may not vote.
     votes: Mutex<Standstill<Epoch>>,
+    /// Since when each other region has been unreachable.
     outages: Mutex<Outages>,
     /// The last findings of the other members, and when they were complete. Locked while new ones are collected.
     pub(super) collected: tokio::sync::Mutex<Option<(Now, BTreeMap<NodeId, Findings>)>>,
@@ -93,7 +99,9 @@ impl Reporter {
             untrusted: self.parts.store.recovery().untrusted().iter().map(|partition| partition.0).collect(),
             is_silent: false,
             lags: self.lags(),
+            // The regions that this node cannot reach, and the exceptions to `untrusted`.
             reach: Some(self.reach()),
+            // The replicas that this node knows to lack writes.
             backlogs: self.parts.anti_entropy.backlog_report().backlogs,
         }
     }
@@ -127,11 +135,13 @@ impl Reporter {
 
         // The machine.
         problems.extend(self.wrong_clock(&own_name));
+        // Other members on this machine that have replicas of the same keys.
         problems.extend(self.machines.problem(view));
 
         // Work that stands still, or would.
         problems.extend(self.stuck_votes(view, &own_name));
         problems.extend(self.stuck_copies(view, &own_name, &store));
+        // No room for this node's share of the data of the members that are down.
         problems.extend(self.parts.forecaster.takeover_problem(view));
         problems.extend(self.stuck_hints(view, &own_name, store.hints_delivered_total));
         problems.extend(stuck_intents(&own_name, &self.parts.transactions));
@@ -141,8 +151,10 @@ impl Reporter {
         problems
     }
 
-    /// The regions that do not respond to this node, and the untrusted partitions in which its reads still count for
-    /// buckets up to some N.
+    /// The regions that do not respond to this node, and the partitions that it trusts only in part.
+    ///
+    /// A partition is *untrusted* while it waits for a refill, and this node's reads then do not count for a quorum. In
+    /// a partly trusted one they still count for buckets up to some N.
     pub(super) fn reach(&self) -> Reach {
         let by_partition = self.parts.store.recovery().partly_trusted();
         let partly_trusted = by_partition.into_iter().map(|(partition, n_max)| (partition.0, n_max)).collect();
@@ -193,8 +205,8 @@ impl Reporter {
         Some(Problem::WrongClock { member: own_name.into(), error_us })
     }
 
-    /// A node whose disk is an old copy may not vote (G14) until the other voters, or all members, have made a
-    /// decision. A member that is down can prevent both.
+    /// A node whose disk is an old copy may not vote (G14), which `lacks_votes` shows. It may vote again once the other
+    /// voters, or all members, have made a decision. A member that is down can prevent both.
     fn stuck_votes(&self, view: &View, own_name: &str) -> Option<Problem> {
         let lacks_votes = self.parts.membership.now().lacks_votes;
         let mark = if lacks_votes { Some(view.topology().epoch()) } else { None };
@@ -242,6 +254,7 @@ impl Reporter {
         let mut partitions = progress.receiving.iter().chain(&progress.leaving);
         let blocked_copy = partitions.find_map(|partition| Some((partition.obstacle?, partition.peer)));
 
+        // `next` is the layout to which the partitions are moving. A resize changes an N.
         let has_work = topology.next().is_some() || topology.is_resizing() || blocked_copy.is_some();
         let mark = MoveMark {
             epoch: topology.epoch(),

@@ -1,6 +1,12 @@
 //! Collects the [`Findings`] of all members, which are the results of the checks that each member makes of itself
 //! (`overview/checks.rs`). The status of the cluster is built from them, and so is the decision whether a member may
 //! stop.
+//!
+//! The same requests serve two further purposes: `survey` fetches fresh findings together with each member's report of
+//! its activity, and `was_replica_behind` looks only at the *backlogs*, the writes that replicas are known to lack.
+//!
+//! `Reporter` reports on this node, and `Overview` asks the other members. Its method `ask` sends a `Question` to
+//! several members, and returns the responses that arrive.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,6 +33,7 @@ const BACKLOG_NOTICED_WITHIN: Duration = Duration::from_millis(250);
 
 /// Asks a member for its findings, with the request that all members of this cluster version know.
 async fn ask_for_findings(peers: &PeerControl, version: ClusterVersion, node: NodeId, name: &str) -> Option<Findings> {
+    // From the cluster version `PROBLEMS` on, members send their problems as values. Below it, they send sentences.
     if version >= ClusterVersion::PROBLEMS {
         let response = peers.send::<OverviewMessage>(node, &Question::Problems).await?;
         Some(Findings::from_report(decode(&response)?))
@@ -51,7 +58,7 @@ impl Overview<'_> {
 
     /// What the members find wrong with themselves. Waits for a second at most, and not for members that are down.
     pub async fn findings(&self, view: &View) -> BTreeMap<NodeId, Findings> {
-        // Below this cluster version, members cannot be asked for their findings.
+        // Below the cluster version of release 0.2.0, members cannot be asked for their findings.
         if view.cluster_version() < ClusterVersion::UPGRADES {
             return self.own_findings();
         }
@@ -102,11 +109,15 @@ impl Overview<'_> {
     async fn findings_of_others(&self, view: &View) -> BTreeMap<NodeId, Findings> {
         let expected = Vec::from_iter(others(view).filter(|node| view.liveness(*node) != Liveness::Down));
 
+        // A member is *sound* if it is up and responds to this node's requests. The others are doubtful.
         let is_sound = |node: &NodeId| view.liveness(*node) == Liveness::Up && !self.driver.replicas.is_silent(*node);
         let sound = expected.iter().copied().filter(is_sound);
         let doubtful = expected.iter().copied().filter(|node| !is_sound(node));
         let sound_in_regions = sound.clone().filter(|node| view.region(*node).is_some());
 
+        // Members in regions get two more questions. `Lags` asks how many seconds each other region is behind the
+        // member. `Reach` asks which regions it cannot reach, and in which of the partitions that await a refill its
+        // reads still count.
         let (findings_of_sound, mut backlogs, mut lags, mut reaches, findings_of_doubtful) = tokio::join!(
             self.ask_each_for_findings(view, sound.clone()).join_all(),
             self.ask::<BacklogReport>(view, sound, &Question::Backlogs),

@@ -25,11 +25,14 @@ pub(super) async fn read_copy(local: &LocalStore, key: Key) -> Option<KeyCopy> {
     let (hints_sender, hints_receiver) = oneshot::channel();
 
     // The receivers are gone if the request was cancelled, so a failure to send is ignored.
+    // With `Epoch::ANY`, the store reads the key whether or not this node is still one of its replicas.
     local.read(key.clone(), Epoch::ANY, move |read| drop(object_sender.send(read)));
     local.read_hints(key, move |read| drop(hints_sender.send(read)));
     let object = object_receiver.await.ok()?.ok()?;
     let hints = hints_receiver.await.ok()?.ok()?;
 
+    // `Unknown` means that the row cannot be read, or that the disk may lack writes. It has the envelope, if that could
+    // be read.
     let is_damaged = matches!(object, Stored::Unknown(_)) || matches!(hints.stored, Stored::Unknown(_));
     let hint_for = hints.targets.first().map(|node| node.0);
     let envelope = match object {
@@ -68,6 +71,7 @@ impl Overview<'_> {
     /// Asks the other members for their copies, with the request that all members of this cluster version know.
     async fn ask_for_copies(&self, view: &View, key: &Key, bytes_max: usize) -> BTreeMap<NodeId, Option<BoundedCopy>> {
         let row = key.row().clone();
+        // From this cluster version on, the member itself applies `bytes_max`. Below it, the whole copy is sent.
         if view.cluster_version() >= ClusterVersion::BOUNDED_COPIES {
             return self.ask(view, others(view), &Question::BoundedCopy(row, bytes_max)).await;
         }

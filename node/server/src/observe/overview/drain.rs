@@ -4,6 +4,8 @@
 //! ends by itself unless the request is repeated, and leaves no event. `service/stopping.rs` uses it while a member
 //! hands over its data, so that a caller that gives up leaves no member drained.
 //!
+//! To *hand over* is to copy to other nodes what only this member may have. A `Handover` says how far that has come.
+//!
 //! The methods of [`Overview`] send the requests, and those of [`Reporter`] handle them.
 
 use rondo_api::backup::decode;
@@ -33,6 +35,7 @@ impl Reporter {
         let kind = if drain.is_drained { EventKind::Drained } else { EventKind::Resumed };
         let name = self.view().and_then(|view| Some(view.topology().member(node)?.name.clone()));
         let name = name.unwrap_or_else(|| node.to_string());
+        // The event has no further details. `by` says who has asked for the change.
         self.parts.history.note(kind, &name, "", &drain.by);
     }
 

@@ -30,6 +30,7 @@ impl Outages {
         let earlier_outages = std::mem::take(&mut self.0);
 
         let mut lags = Lags::new();
+        // `places` yields each region with its number of replica slots.
         for (region, _) in topology.places().iter() {
             if own_region == Some(region) {
                 continue;

@@ -57,6 +57,7 @@ impl Machines {
 
 /// The sorted names of those `nodes` that are replicas of a partition together with another of the `nodes`.
 fn with_common_keys<'a>(topology: &'a Topology, nodes: &BTreeSet<NodeId>) -> Vec<&'a str> {
+    // The layout that is in force once all partitions have finished moving.
     let layout = topology.goal();
 
     let mut names = BTreeSet::new();
@@ -81,6 +82,7 @@ impl Overview<'_> {
     /// Keeps track of the machines of the other members. Never returns.
     pub async fn watch_machines(&self) {
         loop {
+            // Members answer this question from the cluster version `MACHINES` on, which came with release 0.5.0.
             if let Some(view) = self.reporter.view()
                 && view.cluster_version() >= ClusterVersion::MACHINES
             {
@@ -118,6 +120,8 @@ impl Overview<'_> {
         let mut incarnations = BTreeMap::new();
         for info in membership.members.iter() {
             let is_neighbour = info.id != view.this() && view.region(info.id) == own_region;
+            // The first test means that the member has finished starting, and the second that it is neither down nor
+            // declared lost.
             if is_neighbour && info.serves() && is_serving(view, info.id) {
                 incarnations.insert(info.id, info.incarnation);
             }

@@ -18,7 +18,7 @@ const SAMPLES_MAX: usize = 6;
 pub(super) struct Sample {
     /// Client requests since the process started.
     pub(super) requests: RequestCounts,
-    /// Operations since the previous sample, with one entry for each worker.
+    /// Operations since the previous sample. Each `Period` has one worker's counts by bucket, key and access token.
     pub(super) operations: Vec<Period>,
     /// The use of the CPU and the disk since the process started.
     pub(super) vitals: Vitals,
@@ -78,6 +78,9 @@ impl Samples {
     }
 
     /// The progress of some background work. `left_in` reads from a sample how much of the work was left then.
+    ///
+    /// `total` is the work that is left plus the work that is done. In the result, `fallen` is how much the work left
+    /// has shrunk within the samples, from which the collecting node estimates the time to finish.
     fn backlog(&self, total: u64, left_in: fn(&Sample) -> u64) -> Backlog {
         let left = self.kept.back().map(left_in).unwrap_or_default();
         let most_left = self.kept.iter().map(left_in).max().unwrap_or_default();

@@ -3,6 +3,10 @@
 //!
 //! A report has counts for a *window* of a few seconds. The windows of the members differ, so each count becomes a rate
 //! before it is added to the others. The numbers come from other nodes, so no sum may overflow, whatever they are.
+//!
+//! The file also builds the console's charts of the last hour. For those, each member sends its history as *steps* of
+//! ten seconds, with its requests and its *vitals*: its CPU time, the time for which it was stalled, and its disk
+//! syncs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +28,8 @@ const HOT_MAX: usize = 10;
 /// The most points in the histories of all members together.
 const NODE_POINTS_MAX: usize = 10 * STEPS_MAX;
 
-/// The overview of a cluster. It names only the buckets, keys and access tokens that the audience may know.
+/// The overview of a cluster. It names only the buckets, keys and access tokens that the audience, which is the client
+/// that asks, may know.
 pub(super) fn of(view: &View, reports: &Reports, audience: &impl Audience) -> Nodes {
     let topology = view.topology();
     let mut members: Vec<_> = topology.members().iter().filter(|member| member.role != Role::Lost).collect();
@@ -203,6 +208,7 @@ fn rate_and_latencies(rates: &[f64]) -> Requests {
 /// A quantile of a histogram. It is interpolated within its class, as Prometheus's `histogram_quantile` does.
 fn quantile_ms(rates: &[f64], quantile: f64) -> Option<f64> {
     let cumulative: Vec<f64> = (1..=rates.len()).map(|end| rates[..end].iter().sum()).collect();
+    // The class that contains the quantile, and how far into that class it lies, from 0 to 1.
     let (class, fraction_of_class) = rondo_peers::quantile_place(&cumulative, quantile)?;
 
     let lower_us = if class == 0 { 0 } else { BOUNDS_US[class - 1] };
@@ -265,6 +271,7 @@ fn job(reports: &[&NodeReport], backlog: fn(&NodeReport) -> Backlog) -> Job {
 fn seconds_left(reports: &[&NodeReport], backlog: fn(&NodeReport) -> Backlog) -> Option<u64> {
     let mut times = Vec::new();
     for report in reports {
+        // `fallen` is the amount by which `left` has shrunk within the report's window.
         let Backlog { left, fallen, .. } = backlog(report);
         if left == 0 {
             continue;
@@ -280,7 +287,7 @@ fn seconds_left(reports: &[&NodeReport], backlog: fn(&NodeReport) -> Backlog) ->
     times.into_iter().max()
 }
 
-/// Reaping is shown as the seconds until a member's next round.
+/// Reaping runs in rounds at a fixed interval, so it is shown as the seconds until a member's next round.
 fn reaping(report: &NodeReport) -> Job {
     let left = report.reaping_interval.saturating_sub(report.reaping_age).as_secs();
     let eta_seconds = if left > 0 { Some(left) } else { None };

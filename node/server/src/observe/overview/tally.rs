@@ -114,6 +114,7 @@ fn add_count<Name: ToOwned<Owned: Ord> + Ord + ?Sized>(
 
 /// The busiest buckets in these periods, with their operations.
 pub(super) fn busiest_buckets<'a>(periods: impl Iterator<Item = &'a Period>) -> BTreeMap<String, u64> {
+    // One sample is enough for a bucket to be reported. The same holds for an access token below.
     busiest(periods.map(|period| &period.buckets), 1).collect()
 }
 

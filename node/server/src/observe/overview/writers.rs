@@ -37,6 +37,7 @@ impl Writers {
     fn observe(&self, store: &Store, view: &View) {
         for member in view.topology().members() {
             if member.id == view.this() {
+                // Besides this node's history of starts, `peer_disks` has the last start that each peer has reported.
                 let starts = store.peer_disks().starts();
                 let current = store.actor();
                 for instance in starts.instances() {

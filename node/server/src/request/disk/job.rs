@@ -9,6 +9,9 @@
 //!
 //! Each job therefore keeps its callback in a [`OnceReply`]. The thread *claims* it just before it writes. If the
 //! refusal came first, the claim fails and nothing is written. If the claim came first, the job cannot be refused.
+//!
+//! Most jobs carry `planned`, the epoch of the topology for which the request chose its replicas. The store refuses the
+//! job if the key's partition has moved since then. `Epoch::ANY` is never refused.
 
 use std::sync::Arc;
 
@@ -222,6 +225,8 @@ where
 pub(crate) struct MergeJob<F> {
     key: Key,
     object: Bytes,
+    /// The digest of the row that the coordinator's write replaced. If this node's row has the same digest, the store
+    /// can merge without decoding its receipts.
     base: Option<u64>,
     durability: Durability,
     stored_for: StoredFor,
@@ -302,6 +307,7 @@ impl<F: FnOnce(Result<ConcurrentDots, StoreError>) + Send + 'static> Job for Mer
 pub(crate) struct UpdateJob<F, D> {
     key: Key,
     change: Change,
+    /// The unreachable replicas for which the result is also kept as a hint.
     hint_for: SmallVec<NodeId, 1>,
     /// Whether only hints are written.
     hints_only: bool,

@@ -16,6 +16,9 @@ impl Driver {
     /// Fails a read that has overlapped a conversion. Call it when the read ends, with the [`readable_since`] that the
     /// bucket had when the read began.
     ///
+    /// That value changes with each conversion, and is `None` while a replica may be between two generations. So a read
+    /// is valid only if the value is the same, and not `None`, before and after it.
+    ///
     /// It is enough to check on this node, because no replica begins the next generation until this node has confirmed
     /// the previous step of the conversion.
     ///

@@ -37,6 +37,7 @@ impl Driver {
     pub(crate) async fn n_after_fence(&self, bucket: &str, planned: FirstN, deadline: Now) -> Result<FirstN, Failure> {
         reached("reads held back by a fence");
 
+        // The error says that no replica was available, and that the request had no effect.
         let unavailable = without_replicas(planned.n(), Outcome::NotApplied);
         let generation = self.buckets.get(bucket).state.generation;
 

@@ -2,6 +2,9 @@
 //!
 //! A machine does no I/O. It takes events and returns actions. Most methods here only call the machine's own method of
 //! the same name, and the methods with a default body are those that only some machines need.
+//!
+//! There are three machines: `Write`, `Read`, and `SettledRead`, a read that responds only once R replicas have what it
+//! returns. A *wake-up* is the event that a machine gets when a timer that it has set expires.
 
 use rondo_coordinator::get::{Read, SettledRead};
 use rondo_coordinator::pace::Measure;
@@ -27,8 +30,9 @@ pub(super) trait Machine: Send + 'static {
     /// Records that the client has disconnected before it had its response.
     fn abandon(&mut self);
 
-    /// Gives a late node more time if the other replicas would be no quicker. It is called before each wake-up, and
-    /// before each reply which says that another node may have run out of time.
+    /// Gives a late node more time if the other replicas would be no quicker. `Measure` tells how long each of them
+    /// currently takes. It is called before each wake-up, and before each reply which says that another node may have
+    /// run out of time.
     fn compare(&mut self, _: Measure<'_>, _: Now) {}
 
     /// Checks in the newest view whether the awaited nodes have stalled. It is called before each wake-up.
@@ -140,6 +144,7 @@ impl Machine for Read {
         match action {
             Action::AnswerRead(answer) => Ok(answer),
             Action::MergeHere { .. } => {
+                // A read merges into the local store only as a read repair. `reached` tells the simulator of it.
                 reached("repairs");
                 Err(action)
             }

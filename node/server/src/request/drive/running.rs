@@ -6,6 +6,9 @@
 //!
 //! The loop runs in the task of the client's request, which polls a [`PendingAnswer`]. Once the client has its response
 //! or has disconnected, the loop continues in a task of its own.
+//!
+//! Actions whose names end in `Here` work on this node's own store. Each event carries the *step*, the number of the
+//! action that caused it. `planned` is the epoch of the topology for which the request chose its replicas.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -102,7 +105,8 @@ struct RunningMachine<M: Machine> {
     answer: Option<Result<M::Answer, Failure>>,
     /// Whether the client's task has taken the response.
     has_answered: bool,
-    /// Set while this is a conditional write for which other replicas that evaluate conditions on the key may wait.
+    /// Set while this is a conditional write. If several replicas evaluate conditions on the key at once, their tickets
+    /// decide which goes first, and the others wait until this one is dropped.
     ticket: Option<HeldTicket>,
     /// When the machine wants to be woken if no event arrives.
     wake_at: Option<Now>,
@@ -183,10 +187,11 @@ impl<M: Machine> RunningMachine<M> {
             self.driver.commits.record(self.now, elapsed, 1);
         }
 
-        // A setback is a reply which says that the other node may have failed the request for lack of time.
+        // The other node may have failed the request for lack of time. It gets more if the others are no quicker.
         if matches!(&event, Event::Reply { result: Ok(reply), .. } if reply.may_have_timed_out()) {
             self.compare_replicas();
         }
+        // A drained node is about to stop, so it acknowledges a write only once another node has it too.
         if self.driver.drain.is_drained() {
             self.machine.notice_drain();
         }
@@ -204,6 +209,7 @@ impl<M: Machine> RunningMachine<M> {
 
         let mut updated_at_once = None;
         for action in actions {
+            // `Ok` is the response for the client. `Err` is no failure, but any other action.
             match M::answer(action) {
                 Ok(answer) => self.answer = Some(answer),
                 Err(Action::UpdateHere { step, key, change, n, hint_for, begin_until }) => {
@@ -248,6 +254,7 @@ impl<M: Machine> RunningMachine<M> {
             Action::MergeHere { key, object, durability, .. } => {
                 let to_event = |merged: Result<_, _>| Event::MergedHere(merged.map(drop));
                 let on_merged = self.deliver_commit(step, self.store_event(&key, to_event));
+                // `None`: the digest of the row that this write replaced is not known.
                 local.merge(key, object, None, durability, planned, on_merged);
             }
             Action::ReadHere { key } => {
@@ -263,6 +270,7 @@ impl<M: Machine> RunningMachine<M> {
                 local.read_hints(key, self.deliver(step, to_event));
             }
             Action::CatchUp(_, read) => self.start_nested_read(step, *read),
+            // Finds out whether a conditional write may go on, or must first ask other evaluators of the key.
             Action::RequestPermission(_, evaluation) => {
                 let ticket = self.ticket.get_or_insert_with(|| self.driver.evaluators.take_ticket(evaluation.token));
                 let permission = ticket.permission_for(&evaluation, self.now);
@@ -271,12 +279,14 @@ impl<M: Machine> RunningMachine<M> {
             Action::Send { to, mut request, deadline, .. } => {
                 let mut reply: ReplyTo = Box::new(self.deliver(step, move |result| Event::Reply { from: to, result }));
                 if self.machine.reads_for_condition() {
+                    // The replica then also names the other nodes that have read the key for a condition.
                     (request, reply) = self.driver.evaluators.mark_read(request, reply, self.driver.clock);
                 }
 
                 self.steps.note_request(self.elapsed(), to);
                 self.driver.replicas.send(to, request, planned, self.trace.as_deref(), deadline, reply);
             }
+            // A read asks whether it may *hedge*: ask an additional replica because this one is late.
             Action::MayHedge { late } => self.mailbox.put(step, Event::MayHedge(self.driver.may_hedge(late))),
             Action::WakeAt(at) => {
                 self.wake_at = Some(at);
@@ -292,9 +302,11 @@ impl<M: Machine> RunningMachine<M> {
     fn start_nested_read(&self, step: StepNumber, mut read: Read) {
         let driver = &self.driver;
         let began = driver.clock.now();
+        // Every read earns some credit for hedging.
         driver.hedges.earn();
 
         let mut actions = read.begin(|node| driver.replicas.read_p95(node), began);
+        // The replicas of a key that is being written usually differ, so the read asks for objects instead of digests.
         if driver.local.store().is_writing(read.key()) {
             Read::expect_differences(&mut actions);
         }

@@ -6,6 +6,9 @@
 //! part that Paxos calls the acceptor.
 //!
 //! A replica that missed the election has not promised the round. It does so when the leader first contacts it.
+//!
+//! The same messages also carry requests that another node forwards to this one as the leader (`Propose`), and the
+//! requests with which peers deal with a slow node (`Sync`, `StepDown`).
 
 use std::sync::Arc;
 
@@ -52,10 +55,12 @@ pub(crate) fn serve(
                 }
 
                 let promised = driver.promise(group, round, message.candidacy(), planned).await;
+                // Any token of the partition serves to look up its replicas if it has moved. This is the first.
                 let (token, _) = view.partitions().tokens(group.partition);
                 reply(Ok(driver.reply_about_promise(promised, token, planned)));
             });
         }
+        // The leader wants to serve reads alone. This replica agrees to promise no other round for a short time.
         RegisterMessage::Lease { group, round } => {
             let granted = driver.local.store().registers().grant_lease(group, round, planned);
             let (token, _) = view.partitions().tokens(group.partition);
@@ -71,12 +76,14 @@ pub(crate) fn serve(
         RegisterMessage::Accept { key, n, round, object, durability } => {
             accept(driver, NewVersion { key, n, round, object, durability }, planned, reply);
         }
+        // Like `Accept`, but may use the disk's reserve of free space.
         RegisterMessage::AcceptIntoReserve { key, n, round, object } => {
             let token = key.token();
             driver.local.clone().accept_into_reserve(key, n, round, object, planned, move |accepted| {
                 reply(Ok(driver.reply_about_write(accepted, token, planned)));
             });
         }
+        // Like `Accept`, but only names a version that was sent before. `Missing` means that it is not here.
         RegisterMessage::Confirm { key, n, dot, durability } => {
             let token = key.token();
             driver.local.clone().confirm(key, n, dot, durability, planned, move |confirmed| {
@@ -86,13 +93,17 @@ pub(crate) fn serve(
                 reply(Ok(driver.reply_about_write(confirmed, token, planned)));
             });
         }
+        // This node keeps stalling, and is asked to let other replicas lead for a while. Here and elsewhere, `Merged`
+        // is the plain acknowledgement.
         RegisterMessage::StepDown => {
             driver.replicas.step_down();
             reply(Ok(ReplicaReply::Merged));
         }
+        // The sender measures how long this node's disk takes to sync.
         RegisterMessage::Sync => {
             rondo_host::spawn(async move { reply(Ok(ReplicaReply::to_merge(driver.sync().await))) });
         }
+        // A majority has already accepted this version.
         RegisterMessage::Learn { key, object } => {
             let token = key.token();
             driver.local.clone().learn(key, object, planned, move |learnt| {

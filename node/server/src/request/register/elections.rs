@@ -5,6 +5,9 @@
 //! earlier rounds. The [`Election`] state machine decides whom to ask, and this file carries out its actions.
 //!
 //! Requests that need an election in the same group share one.
+//!
+//! A node also holds elections after a refill (`elect_after_refill`). Its votes count again only once all replicas have
+//! promised it a new round.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -33,7 +36,7 @@ pub(crate) struct Elections {
     waiting: Mutex<HashMap<Group, Vec<Elected>>>,
     /// When another candidate last asked this node for a promise. There are at most nine groups for each partition.
     pub(super) competitors: Mutex<HashMap<Group, Now>>,
-    /// The groups for which this node is currently asking for a lease.
+    /// The groups for which this node is currently asking for a lease, which lets a leader serve reads alone.
     pub(super) leases: Mutex<HashSet<Group>>,
 }
 
@@ -62,6 +65,7 @@ impl Driver {
         }
 
         // This is read while the elections are locked, so that an election that has just ended counts.
+        // `since` is the epoch from which the partition has had its present replicas.
         let led_round = store.registers().leads(group, view.placement(token, n).since);
         if led_round.is_some_and(|round| round >= above && round > failed_in) {
             drop(under_way);
@@ -111,6 +115,7 @@ impl Driver {
 
         for n in self.buckets.register_factors() {
             if n <= n_max && view.placement_of(partition, n).takes_writes(view.this()) {
+                // `Round(0)` sets no lower limit for the new round.
                 self.hold_election(Group { partition, n }, Round(0), Election::after_refill).await?;
             }
         }
@@ -133,7 +138,9 @@ impl Driver {
         let restraint = election.restraint();
         let candidacy = if election.is_after_refill() { Candidacy::Refilled } else { Candidacy::New };
 
-        // The deadline is extended if the nodes turn out to be slow, so messages get the latest one that is possible.
+        // `patience` is the election's time limit for a given *pace*, the time that the nodes currently take to
+        // respond. The deadline begins as that for quick nodes, and is extended if they turn out to be slow. So
+        // messages get the latest deadline that is possible.
         let began = self.clock.now();
         let mut deadline = began + election.patience(Now::ZERO);
         let deadline_max = began + election.patience(Now::MAX);
@@ -168,6 +175,7 @@ impl Driver {
                 }
             }
 
+            // The machine is told whenever no event has arrived for `LATE_AFTER`, and the deadline is then adjusted.
             let until = deadline.min(self.clock.now() + Election::LATE_AFTER);
             let event = match timeout_at(self.clock.instant(until), received.recv()).await {
                 Ok(event) => event.expect("invariant: `events` keeps the channel open"),

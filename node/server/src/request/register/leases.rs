@@ -24,6 +24,7 @@ impl Driver {
         request: &mut RegisterRequest,
         view: &Arc<View>,
     ) -> Option<RegisterAnswer> {
+        // `is_leased` is set at first if the bucket has `lease_reads`.
         if !request.is_leased || !matches!(request.operation, Operation::Read) {
             return None;
         }
@@ -31,6 +32,7 @@ impl Driver {
         let store = self.local.store();
         let token = request.key.token();
         let n = request.n;
+        // The epoch from which the key's partition has had its present replicas.
         let planned = view.placement(token, n).since;
         let group = store.registers().group(token, n)?;
 
@@ -39,11 +41,13 @@ impl Driver {
 
             // If this node should be the leader, it takes over in the background while this read asks a majority.
             if is_first(group, view) {
+                // Any round will do, so both lower limits are 0. The result of the election is ignored.
                 self.elect(token, n, Round(0), Round(0), drop);
             }
             return None;
         };
 
+        // The lease is renewed once half of it has passed.
         if time_left < LEASE / 2 {
             self.renew_lease(group, round, view);
         }

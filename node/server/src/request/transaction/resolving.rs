@@ -29,7 +29,8 @@ use crate::request::drive::Driver;
 use crate::request::register::without_replicas;
 use crate::request::steps::Answered;
 
-/// On whose behalf requests are made. It matters in a bucket that [is lost](crate::Service::is_lost).
+/// On whose behalf requests are made. It matters in a bucket that [is lost](crate::Service::is_lost), which means that
+/// a recovery has given up most copies of some of its registers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Caller {
     /// A lost bucket refuses the requests of clients.
@@ -42,7 +43,7 @@ pub(crate) enum Caller {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OnUndecided {
     Wait,
-    /// The request's own transaction holds higher keys, so waiting could cause a deadlock (N7).
+    /// The request's own transaction holds keys that sort after this one, so waiting could cause a deadlock (N7).
     GiveUp,
 }
 
@@ -102,12 +103,16 @@ impl Driver {
         self.obstacle(&mut Obstacles::default(), reply).is_some()
     }
 
+    /// The intent that was in the way of the request that got this reply, if there was one.
     fn obstacle(&self, obstacles: &mut Obstacles, reply: &Reply) -> Option<Obstacle> {
         obstacles.find(reply, || self.local.store().clock().now_us())
     }
 
-    /// Repeats a request until no intent is in its way. `answered` is the result of its first attempt. With a
-    /// `precedence`, the request's transaction may abort transactions of a lower rank (N13).
+    /// Repeats a request until no intent is in its way. `answered` is the result of its first attempt.
+    ///
+    /// A transaction with many keys might never find them all free, so it can have a `precedence`. It may then abort
+    /// undecided transactions of a lower rank (N13). One that was aborted before ranks higher, and otherwise the one
+    /// with more keys.
     async fn resolve_and_retry(
         self: &Arc<Self>,
         mut answered: Answered<RegisterAnswer>,
@@ -131,7 +136,9 @@ impl Driver {
             let now = self.clock.now();
             let wall_us = self.time_for_ages(errand);
 
-            // The manner says what to do if the primary is undecided. Without one, the primary is not asked this time.
+            // The manner says what to do if the primary is undecided: `Patient` leaves it to its coordinator, and
+            // `by_age` aborts it if it is overdue or has a lower rank. With `None`, the primary is not asked this time.
+            // `meet` returns that while the intent's coordinator is most likely about to resolve it.
             let manner = match on_undecided {
                 _ if may_pass => Some(AbortPolicy::Patient),
                 OnUndecided::Wait => waiter.meet(&request.key, &lock, now, wall_us),
@@ -261,6 +268,7 @@ impl Driver {
             key,
             n: bucket.n,
             operation,
+            // No version counter of the key is known.
             reached: 0,
             was_attempted,
             is_leased: bucket.lease_reads,
@@ -292,6 +300,9 @@ impl Driver {
         let Some(view) = (self.newest_view)() else { return Waiter::patience(Duration::ZERO, Duration::ZERO) };
         let longest_round_trip = view.topology().members().iter().map(|member| view.distance(member.id)).max();
 
+        // The *pace* is the time that nodes currently take to respond. It counts so that transactions do not abort each
+        // other for ever if all nodes are slow.
+        //
         // The other keys of a transaction are not known here, so they may have any replicas. The bucket with the lowest
         // N can do without the fewest slow replicas.
         let lowest_n = self.buckets.register_factors().into_iter().find(|n| n.get() > 1);

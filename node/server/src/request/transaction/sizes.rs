@@ -78,6 +78,7 @@ impl Sizes {
     /// The memory for writing the largest [chunk](Self::chunks).
     fn bytes_to_write(&self) -> usize {
         let full_chunk = self.estimated_total().min(self.window);
+        // A row that is being written exists several times in memory: for the commit log, and for the other replicas.
         Budget::WRITE_COPIES * full_chunk.max(self.largest())
     }
 

@@ -6,6 +6,10 @@
 //! lies behind the point at which it disconnected.
 //!
 //! Changes on different disks can have the same stamp. They are *tied*, and are ordered by their keys.
+//!
+//! A `Point` is a place in this order: a stamp, and how many of the tied changes of the next stamp lie before it. For
+//! example, if keys a, b and c all change at stamp 8, the point before b is "after stamp 7, and 1 of 3". A change is
+//! either a write or an *expiry*, the end of a value's TTL.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -38,6 +42,7 @@ pub(super) struct Backlog {
     reporting: Reporting,
     /// Where the client resumes.
     start: Point,
+    /// Collects the reports of each key's writes, and decides when their events are due.
     keys: KeyStates,
     changes_max: usize,
     /// The changes that have not had their turn, each with the point before it, in order.
@@ -59,7 +64,8 @@ impl Backlog {
         }
     }
 
-    /// Adds changes that are sorted by their stamps, each with the node that has reported it.
+    /// Adds changes that are sorted by their stamps, each with the node that has reported it. `visibility_of` tells
+    /// whether reads show a write, given the nodes that have it.
     pub(super) fn add(&mut self, changes: &[(NodeId, Change)], visibility_of: VisibilityCheck<'_>) {
         self.fit_limit_to(changes);
 
@@ -69,6 +75,7 @@ impl Backlog {
 
             for (node, change) in tied {
                 let index = subjects.range(..(&change.key, change.expired_us)).count();
+                // The client already has the changes before its starting point.
                 if self.start.skips(change.stamp, index, subjects.len()) {
                     continue;
                 }
@@ -167,11 +174,13 @@ impl Backlog {
     /// The event for a change whose turn has come. `None` if it is not due yet, or an earlier event has covered it.
     fn event_for(&mut self, change: &Change, reporting: Reporting) -> Option<WatchEvent> {
         if change.expired_us.is_some() {
+            // The id is 0 here and below, because the caller assigns the ids.
             return self.keys.expiries.event(0, change);
         }
 
         let due = self.due.get_mut(&change.key)?;
         let reported = Object::decode(&change.object).ok()?;
+        // A state dominates another if it contains or replaces all its writes.
         let first_covering = due.iter().position(|state| state.dominates(&reported))?;
 
         let count = match reporting {

@@ -6,6 +6,8 @@
 //!
 //! The *witnesses* are the members whose logs the watch depends on. Every acknowledged write is on at least
 //! `writes_min` of them, so the watch misses nothing as long as fewer than that are lost or silent.
+//!
+//! If the bucket has a change feed, the live events still come from the logs, but the id follows a reader of that feed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,6 +52,8 @@ pub(super) struct WatchState {
     /// All logs have been read up to this stamp. It is ahead of `id` while events wait for further replicas.
     read_upto: u64,
     began: Instant,
+    /// The recent writes of each key. It merges the reports of several replicas into one event, which it holds back
+    /// until enough of them have the write that reads show it.
     pub(super) keys: KeyStates,
     /// For each member that has lost a part of its log, the stamp at which the latest such part ends.
     losses: BTreeMap<NodeId, u64>,
@@ -82,6 +86,7 @@ impl WatchedBucket {
             keys: KeyStates::new(CHANGES_MAX),
             losses: BTreeMap::new(),
             last_used: Instant::now(),
+            // Until the witnesses are chosen, all members count, and a write may be on only one of them.
             witnesses: Witnesses::all(1),
             witnesses_basis: None,
             feed: None,
@@ -116,6 +121,7 @@ impl WatchedBucket {
         // Without a watcher nothing was promised, so a loss does not matter.
         let read_upto = state.position(node).upto;
         if page.lacks_some_after(read_upto) && self.has_watchers() {
+            // The member may have stored writes without reporting them, so events that wait for it are repeated.
             state.keys.note_gap(node);
             state.losses.insert(node, page.since.max(read_upto));
             if state.is_loss_a_gap(node, read_upto) {
@@ -131,8 +137,9 @@ impl WatchedBucket {
 
         let id = state.id;
         for (key, object) in state.keys.events(arrival.at_us) {
-            // A client of a change feed must not get a write that the loss of one disk could take back. So the key is
-            // read for an early event, which repairs the other replicas first.
+            // A client of a change feed must not get a write that the loss of one disk could take back. An event is
+            // *early* if it is sent before every read shows its write. For such an event, `is_from_feed` has the key
+            // read, which repairs the other replicas first.
             let is_from_feed = state.feed.is_some() && state.keys.is_early(&key);
             self.report(WatchEvent { is_from_feed, ..WatchEvent::new(id, key, object) });
         }
@@ -212,6 +219,7 @@ impl WatchState {
         let up = || self.replica_positions().filter(|(node, _)| !is_down(**node)).map(|(_, position)| position);
         let latest_beginning = up().filter_map(|position| position.since).max().unwrap_or_default();
 
+        // `BEGIN_US` is a margin of 0.1 s. No node restarts so quickly, so no write can be lost within it.
         up().all(|position| position.since.is_some() && position.upto + BEGIN_US >= latest_beginning)
     }
 
@@ -231,7 +239,8 @@ impl WatchState {
         self.advance();
     }
 
-    /// Whether a condition holds for enough witnesses that the watch can go on.
+    /// Whether a condition holds for enough witnesses that the watch can go on: half of them, or as many as a read
+    /// needs.
     pub(super) fn has_enough(&self, holds: impl Fn(&LogPosition) -> bool) -> bool {
         let witnesses = || self.positions.iter().filter(|(node, _)| self.witnesses.has(**node));
         let matching = witnesses().filter(|(_, position)| holds(position)).count();

@@ -25,6 +25,7 @@ const REPORTED_MAX: usize = 10_000;
 pub(super) async fn note_expiries(log: Arc<ChangeLog>, store: Arc<Store>) {
     loop {
         log.until_used().await;
+        // A log counts as complete from `BEGIN_US` (0.1 s) before it began, so the first scan covers that time too.
         let mut noted_upto_us = store.clock().now_us().saturating_sub(BEGIN_US);
 
         while log.is_used() {
@@ -46,7 +47,8 @@ pub(super) async fn note_expiries(log: Arc<ChangeLog>, store: Arc<Store>) {
 pub(super) struct ReportedExpiries(BTreeSet<(u64, String)>);
 
 impl ReportedExpiries {
-    /// Returns the event for a change, if it is an expiry that has not had one.
+    /// Returns the event for a change, if it is an expiry that has not had one. `id` is the position from which a
+    /// client resumes after the event.
     pub(super) fn event(&mut self, id: u64, change: &Change) -> Option<WatchEvent> {
         let expired_us = change.expired_us?;
         let is_new = self.0.insert((expired_us, change.key.clone()));

@@ -8,6 +8,9 @@
 //! ids are valid only within their period.
 //!
 //! This file serves pages of this node's own feed, and runs the reader that all live watchers of a bucket share.
+//!
+//! The *id* of an event is the position from which a client can resume. A *scope* is what a watch covers: a whole
+//! bucket, or one partition of it. A `WatchedBucket` holds what the watchers of one scope share.
 
 mod catch_up;
 mod coverage;
@@ -91,6 +94,7 @@ impl ChangeLog {
             self.feed_pages.run(move || store.change_feed().promise(&request).ok()).await?
         };
 
+        // `earlier` stands for the writes that were in flight when the promise was made.
         while !store.are_done(promise.earlier) {
             sleep(WRITES_PAUSE).await;
         }
@@ -103,6 +107,7 @@ impl Watches {
     /// When the present period of the bucket's change feed began. `None` if there is no feed, or the scope ignores it.
     pub(super) fn period_of(&self, scope: &Scope) -> Option<u64> {
         let bucket = self.buckets.get(&scope.bucket);
+        // A provisional watch does without the feed, because too few replicas were up to read it.
         if bucket.keep_changes.is_none() || scope.is_provisional {
             return None;
         }
@@ -142,6 +147,7 @@ impl Watches {
 
             match reader.next().await {
                 Some(FeedRound::Gap) => watched.begin_anew(Some(reader.progress())),
+                // A round is one page from each member. `has_more` means that further pages are ready.
                 Some(FeedRound::Changes { changes, has_more }) => {
                     // The pause lets the logs report these changes first, so that only what they have lost is left.
                     if !has_more {
@@ -205,6 +211,7 @@ impl WatchedBucket {
         for (node, change) in &changes {
             if change.expired_us.is_none()
                 && let Ok(object) = Object::decode(&change.object)
+                // `knows` is true if the logs have already brought this state.
                 && !state.keys.knows(*node, &change.key, &object)
             {
                 unreported.entry(&change.key).or_default().merge(object);

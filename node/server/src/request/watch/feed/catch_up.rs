@@ -2,6 +2,11 @@
 //!
 //! A [`FeedReader`] reads the members' disks from the client's position on, one round of pages at a time. A [`Backlog`]
 //! turns their changes into events, each with the [`Point`] in the order of changes from which the client can resume.
+//!
+//! Changes are ordered by their *stamps*, which are close to the wall clock of the disk that recorded them. A client's
+//! position has two parts. Its *id* is valid whichever members respond. While a replica is away, the id stays behind
+//! the events that were sent, so a *cursor* records the exact point. The cursor holds only while the same members
+//! respond.
 
 use std::sync::Arc;
 
@@ -28,6 +33,7 @@ impl Watches {
         after: WatchPosition,
         parts: mpsc::Sender<Missed>,
     ) -> Result<(), SendError<Missed>> {
+        // The start of the feed's present run, within which ids are valid. `None` if the bucket has no feed any more.
         let Some(began_us) = self.period_of(&scope) else { return Ok(()) };
         let mut reader = FeedReader::new(self.clone(), scope.clone(), began_us).of_prefix(prefix);
 
@@ -44,6 +50,7 @@ impl Watches {
             };
             failures = 0;
 
+            // The only other result is a gap. The reader has then moved on to the present.
             let FeedRound::Changes { changes, has_more } = round else {
                 backlog = Some(Backlog::new(Reporting::LatestState, reader.start()));
                 parts.send(Missed::Gap(reader.progress().id)).await?;
@@ -65,6 +72,7 @@ impl Watches {
             }));
 
             let position = position_at(pending.point(read_upto));
+            // `Passed` moves the client's position forward without any event.
             let part = if events.is_empty() && has_more { Missed::Passed(position) } else { Missed::Events(events) };
             parts.send(part).await?;
 
@@ -81,10 +89,12 @@ impl Watches {
     /// reader's last round.
     fn resume_positions(&self, reader: &FeedReader) -> impl Fn(Point) -> WatchPosition + use<> {
         let view = self.membership.now().view.clone();
+        // From this cluster version on, a client can resume between two changes with the same stamp.
         let has_exact_positions = view.is_some_and(|view| view.cluster_version() >= ClusterVersion::EXACT_PLACES);
 
         let began_us = reader.progress().began_us;
         let members = reader.responders_hash();
+        // The stamp at which the client resumed, or that of the last gap. No id goes back before it.
         let first_stamp = reader.first_stamp();
         let lag = reader.lag();
 

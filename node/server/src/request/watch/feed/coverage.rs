@@ -10,6 +10,10 @@
 //! A write that was not acknowledged can be on an absent replica alone. A reader learns of it when it reaches one of
 //! the replicas that the reader has read. So an id advances only with a majority, and copies are read as soon as a
 //! majority may have got the write as a copy.
+//!
+//! An *entry* is a replica's record of one change, under a *stamp* that is close to its wall clock. In a *round*, the
+//! reader requests one page of entries from each member. The *id* is the stamp from which a client can resume. A
+//! replica is *near* if reads on this node depend on it.
 
 use std::collections::BTreeMap;
 
@@ -70,7 +74,8 @@ impl PageCounts {
         for replica in replicas {
             let Some(page) = pages.get(replica) else { continue };
 
-            // A disk whose stamps stay below `stamp` has a wrong clock, so its entries come too late to be read.
+            // `since > stamp` means that the disk no longer has all entries after `stamp`. With `upto < stamp`, the
+            // disk's stamps stay below `stamp`. It has a wrong clock, so its entries come too late to be read.
             let has_lost_entries = page.since > stamp || page.upto < stamp;
             let is_trusted = page.untrusted.binary_search(&partition).is_err();
 
@@ -127,6 +132,8 @@ impl Coverage {
             if skips_copies {
                 continue;
             }
+            // Two conditions apply. The replicas must overlap with each write quorum, and also with each majority, so
+            // that fewer than a majority can have got a write as a copy that is not read.
             let needed_without_copies = needed.max(needed_to_overlap(replicas.len(), majority));
             let needs_copies = counts.vouching_without_copies < needed_without_copies;
             if needs_copies && pages.values().any(|page| has_copies(page, partition)) {
@@ -138,6 +145,8 @@ impl Coverage {
     }
 
     /// The stamp up to which everything is reported, if the members that responded have been read up to `read_upto`.
+    /// `write_span_us` is how far apart the stamps of one acknowledged write can be on its replicas. The result is 0 if
+    /// the id must not advance.
     pub(super) fn reported_upto(&self, read_upto: u64, write_span_us: u64) -> u64 {
         if self.may_lack_writes {
             return 0;

@@ -6,6 +6,17 @@
 //!
 //! An id is a single number for all disks, although their clocks differ. So each request carries a *floor*, the highest
 //! stamp that the reader has seen, and the member gives its later entries stamps above that floor.
+//!
+//! Three special cases shape the code:
+//!
+//! - A *gap* means that writes may be missing, for example because the client's id is older than the feed. The reader
+//!   then goes on from the present.
+//! - A replica may have received rows as *copies*, without the stamps of their original changes. If too few other
+//!   replicas respond, the round is repeated with the entries of those copies.
+//! - While a replica is away, the id stays behind what has been read. A client's *cursor* then records the exact point.
+//!
+//! A *scope* is a whole bucket or one partition of it. A `Point` is a stamp, with a position among the changes that
+//! share the next stamp.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -152,12 +163,14 @@ impl FeedReader {
         let pages = self.read_pages(&view, |_| NO_CHANGES).await;
 
         let coverage = self.coverage(&view, &pages, floor);
+        // Too few replicas have responded with pages that can be relied on.
         if coverage.is_too_small {
             self.reset_after_failure();
             return None;
         }
 
-        // While a replica is away, the id lags by the time that a write can take, but not into a time that is lost.
+        // While a replica is away, the id lags by the time that a write can take, but not into a time that is lost. A
+        // disk has all its changes after `since`, and up to `gap_upto` all replicas of some keys may have lost writes.
         let lost_upto = pages.values().map(|page| page.since.max(page.gap_upto)).max().unwrap_or(floor);
         let lag = if coverage.lacks_replica { write_span_us(retention) } else { 0 };
         self.stamp = floor.saturating_sub(lag).max(lost_upto).min(floor);
@@ -176,6 +189,7 @@ impl FeedReader {
         let pages = self.read_pages(&view, |_| NO_CHANGES).await;
 
         // A point that is ahead of all members is from another cluster, or from before their disks were restored.
+        // `after(0)` is the retention in µs.
         let oldest_kept = self.watches.store.clock().now_us().saturating_sub(retention.after(0));
         let is_valid =
             |point: &Point| point.stamp >= oldest_kept && pages.values().any(|page| page.upto >= point.stamp);
@@ -292,6 +306,7 @@ impl FeedReader {
         let bucket = self.watches.buckets.get(&scope.bucket);
         let n = view.replication(&scope.bucket, bucket.first_n());
         let quorums = Quorums {
+            // The members on which this node's reads depend, and below, the fewest replicas that have a write.
             near: Witnesses::of(view, scope, &bucket),
             writes_min: Witnesses::writes_min_anywhere(view, scope, &bucket),
         };
@@ -320,7 +335,8 @@ impl FeedReader {
     async fn stamp_of_outsiders(&self, view: &View) -> u64 {
         let mut requests = self.send_requests(view, &self.members(view).outsiders, |_| NO_CHANGES);
 
-        // A stamp that is far ahead of this node's clock does not count.
+        // A stamp that is far ahead of this node's clock does not count. The limit is half of the minute by which a
+        // reader can raise a disk's stamps above that disk's clock.
         let stamp_max = self.watches.store.clock().now_us() + DRIFT_US_MAX / 2;
         let mut highest = 0_u64;
         let collect_responses = async {
