@@ -44,6 +44,7 @@ pub(crate) fn add_machine(server: &Server) {
     }
 
     let service = server.service();
+    // Members tell each other their machines, and the task below compares them.
     service.overview().set_machine(machine);
     tokio::spawn(async move { service.overview().watch_machines().await });
 }

@@ -41,8 +41,10 @@ fn main() -> ExitCode {
     }
 
     limit_panic_reports();
+    // A panic ends the process, unless it happens in code that is marked as contained, such as an HTTP handler.
     panics::end_unless_contained(end_after_panic);
 
+    // The command line also gets `fork` from the server. It binds an unused data directory to a new cluster.
     rondo_cli::main(env!("VERSION_WITH_COMMIT"), rondo_server::fork, run_server)
 }
 

@@ -2,6 +2,8 @@
 //!
 //! While the migration runs, the node logs its progress, and answers on the client port: liveness probes succeed, and
 //! all other requests get a 503 that shows the progress.
+//!
+//! The *premises* are what the node has taken on its host: its secrets, its data directory and its ports.
 
 use std::sync::Arc;
 use std::time::Duration;

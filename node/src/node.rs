@@ -32,6 +32,7 @@ const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Runs a node until it receives a signal to stop or has left its cluster. Returns `Ok` after the drain.
 pub(crate) fn run(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     let log = crate::log::begin(&settings.log)?;
+    // This raises the limit on open files. If that is not enough, it lowers the limit on connections in `settings`.
     descriptors::provide(&mut settings);
     rondo_traces::start(settings.traces.endpoint.as_deref(), &settings.name, settings.traces.percent);
 
@@ -82,6 +83,7 @@ impl Node {
 
         // The premises are the node's secrets, its data directory and its ports.
         let premises = HostResources::take(&settings)?;
+        // A member keeps the name with which it joined. This fails if the directory is a copy of a running member's.
         settings.name = premises.identify(&settings).await?;
 
         // An empty pod must join the cluster that its StatefulSet already has, instead of bootstrapping another.
@@ -114,6 +116,7 @@ impl Node {
         checks::add_exports(&server, &metrics, &name);
         checks::add_certificates(&server, &metrics, &name, tls.clone(), warning_days);
 
+        // A drain closes connections in stages, each with a signal: `clients`, then `peers`, then `listeners`.
         let drain = DrainSignals::default();
         let make_services = server.worker();
         let http_for_workers = http.clone();
@@ -123,6 +126,7 @@ impl Node {
         })?;
 
         tokio::spawn(rondo_http::dismiss_idle_clients(server.service(), http.clone()));
+        // The agent keeps the node in step with its StatefulSet, and decides when it may stop.
         let pod_agent = pod.map(|pod| PodAgent::start(pod, &server, ca_file));
         Ok(Self { server, ports, http, tls, workers, drain, pod_agent })
     }
@@ -146,6 +150,8 @@ impl Node {
             ended = &mut membership => match ended? {
                 MembershipEnd::Left => false,
                 // These two calls replace the process with a new one, and return only if that fails.
+                // A node that was removed while it was away joins again as a new node. An outdated node has found that
+                // its disk is an old copy, and restarts to be refilled.
                 MembershipEnd::Removed => return Err(server.begin_again()),
                 MembershipEnd::Outdated => return Err(server.start_again()),
             },

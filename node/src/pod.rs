@@ -8,6 +8,10 @@
 //! - `publish` records facts about the cluster in ConfigMaps, and `autoscale` steers the autoscaler.
 //! - `isolation` makes the pod unready while it is cut off from the others.
 //! - `rollout` finds broken pods that block a rolling update, and `events` tells the operator about such waits.
+//!
+//! `Pod` has this pod's ordinal, the name of its StatefulSet (`set`) and a client for the API server (`api`). The
+//! *state ConfigMap* is the one in which the pods record their cluster's id and size. A pod is *surplus* if a
+//! scale-down removes its ordinal.
 
 mod autoscale;
 mod events;

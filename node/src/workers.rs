@@ -81,6 +81,7 @@ impl Workers {
                 }
             };
             std::thread::Builder::new().name(format!("worker-{index}")).spawn(move || {
+                // This records which worker the thread is, so that `PerWorker` gives it its own value.
                 workers::enter(index);
                 runtime.block_on(run_worker);
             })?;

@@ -12,6 +12,9 @@
 //!
 //! Two nodes that share a partition are *neighbours*. If both fail, some keys lose their quorum, so each node should
 //! have few neighbours (R7).
+//!
+//! The *zone rules* say how many replicas of a row each zone may have, so that they are spread as evenly as the sizes
+//! of the zones allow. A *slot* is one position in a row.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -45,10 +48,13 @@ pub(crate) fn successor(members: &[Member], previous: &[Vec<Option<u16>>], n: us
     let partitions = previous.len();
     let mut rules = ZoneRules::new(members, n.min(members.len()));
     let shares = shares(members, &rules, partitions);
+    // If the shares of a zone add up to the most or the least that the rules allow, every row must have exactly that
+    // many replicas there. The rules are narrowed to say so.
     rules.tighten(&shares, partitions);
 
     let survivors: Vec<Replicas> = previous.iter().map(|row| row.iter().flatten().copied().collect()).collect();
     let mut table = Table::new(&rules, shares, survivors);
+    // Remove the replicas that break the new rules, and then fill their slots and those of the nodes that left.
     table.drop_disallowed();
     table.fill_free_slots(previous);
 

@@ -3,6 +3,11 @@
 //! A new layout uses the algorithm in two ways. In `table.rs`, a *unit* is one replica of a partition. In `order.rs`,
 //! it is one position among a partition's replicas, such as the first. A node's *load* is the number of units that it
 //! holds. Nodes are indexes into the members.
+//!
+//! A node's *share* is the load that it should have. The `exact` share is seldom a whole number, so any load from its
+//! `floor` to its `ceil` counts as balanced. Sometimes A cannot hand a unit to C directly, for example because C
+//! already has those partitions. Then A hands one to B, and B hands another to C. This is a *chain*, and B's load stays
+//! the same.
 
 use std::collections::VecDeque;
 

@@ -4,6 +4,9 @@
 //! the first three slots of every row are in `eu`, and the other two in `us`. The slots of one region in all rows form
 //! a *block*. `assign.rs` fills each block as if its region were the whole cluster, so a change in one region moves
 //! nothing in another (R9). A cluster without regions has a single block.
+//!
+//! `Places` has the number of replica slots of each region, and is empty in a cluster without regions. `Replicas` is
+//! one row, as indexes into a list of members.
 
 use crate::assign;
 use crate::ids::NodeId;
@@ -109,6 +112,7 @@ impl<'a> Block<'a> {
             for &replica in previous_row {
                 let present_index = present_indexes[usize::from(replica)];
                 let previous_zone = &previous_members[usize::from(replica)].zone;
+                // Keep the replicas of this region, including those that have left. The others belong to other blocks.
                 if present_index.is_some() || region_of(previous_zone) == self.region {
                     row.push(present_index);
                 }

@@ -6,6 +6,9 @@
 //!
 //! All functions are about one region, or a cluster without regions. `replicas` is the number of replicas that a key
 //! has there.
+//!
+//! A member's *weight* is the relative amount of data that it is meant to store, and its *share* is the fraction of all
+//! keys that it does store.
 
 use std::collections::BTreeMap;
 
@@ -105,6 +108,7 @@ fn largest_key_share(nodes: usize, zones: usize, replicas: usize) -> f64 {
 
 /// The fraction of all keys that each member stores.
 fn key_shares(members: &[Member], replicas: usize) -> Vec<f64> {
+    // The rules say how many of a partition's replicas each zone may have.
     let rules = ZoneRules::new(members, replicas.min(members.len()));
 
     // Shares count partitions, so with a single partition they are fractions of the whole.

@@ -3,6 +3,9 @@
 //! During a rolling upgrade, members run different releases, and a new one must not send or store anything that an old
 //! one cannot read. So each new format or feature has a constant here, with the first version that allows it. Several
 //! constants share a number if they came with the same release. The topology holds the version that is in force.
+//!
+//! The constants are a record of features from all over the code, and each comment only names its feature. To see what
+//! a version permits in detail, search for the uses of its constant.
 
 use std::fmt;
 

@@ -2,6 +2,8 @@
 //!
 //! A key hashes to a [`Token`], and the token's leading bits are its [`PartitionId`]. Q stands for the number of
 //! partitions. The counts check their range when they are created or deserialised, so other code need not.
+//!
+//! An `Epoch` numbers the successive topologies, so that nodes can tell which of two is newer.
 
 use std::fmt;
 use std::str::FromStr;

@@ -5,6 +5,9 @@
 //! result, looks partitions up in it, and checks a layout that is read from a file or a message.
 //!
 //! A [`Topology`](crate::Topology) has one layout, or two while partitions move.
+//!
+//! Q is the number of partitions. A partition's *preference list* is its row, followed by its fallbacks. `Places` has
+//! the number of replica slots of each region.
 
 use serde::{Deserialize, Serialize};
 
@@ -138,6 +141,7 @@ pub struct Layout {
     replicas: Vec<NodeId>,
     /// The index in `replicas` at which each row begins.
     starts: Vec<usize>,
+    /// The preference lists. Each is computed when it is first needed.
     preferences: Preferences,
     /// For each member, the number of partitions of which it is a replica.
     owned: Vec<usize>,

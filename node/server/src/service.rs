@@ -8,6 +8,9 @@
 //! - Buckets: `bucket_change.rs`, `conversion.rs`, `defaults.rs` and `losses.rs`.
 //! - The cluster: `admin.rs` for its members, `stopping.rs` for drains, and `access.rs` for access tokens.
 //! - Other nodes: `peer.rs` serves their requests, and `notices.rs` and `deletes.rs` broadcast to them.
+//!
+//! A *view* is this node's snapshot of the topology and of which members are up. A *resize* changes a bucket's N by
+//! moving data. It starts from the bucket's *first N*, the one with which the bucket began.
 
 mod access;
 pub(crate) mod admin;
@@ -84,17 +87,22 @@ pub(crate) struct SharedServices {
     pub(crate) access: Access,
     pub(crate) admin: Admin,
     pub(crate) anti_entropy: Arc<AntiEntropy>,
+    /// Advances the stable contexts, which allow deleted objects to be reaped.
     pub(crate) stability: Arc<StabilityDriver>,
     pub(crate) usage: Arc<UsageCounter>,
     pub(crate) backups: Arc<Backups>,
     /// Builds this node's status reports.
     pub(crate) reporter: Arc<Reporter>,
     pub(crate) history: EventLog,
+    /// Broadcasts short messages to all other members, and acts on theirs.
     pub(crate) notices: Arc<Notices>,
+    /// Counts each sender's recent deletes of many keys, to limit their events in the history.
     pub(crate) recent_deletes: RecentDeletes,
+    /// What this node knows about conversions, which rewrite a bucket's data in another mode.
     pub(crate) conversions: Conversions,
     pub(crate) watches: Arc<Watches>,
     pub(crate) scrubber: Arc<Scrubber>,
+    /// The background tasks, for the health checks. These are not the worker threads that serve connections.
     pub(crate) workers: Workers,
     pub(crate) transactions: Arc<Transactions>,
     /// Makes and checks the `Rondo-Context` tokens, which are not access tokens. Set when the cluster is formed, and
@@ -124,7 +132,7 @@ impl Service {
         Self { tally: shared.reporter.tally(), shared, driver }
     }
 
-    /// Estimates the staleness of reads from a bucket with this N.
+    /// Estimates the staleness of reads from a bucket with this N: how likely they are to miss a recent write.
     pub async fn staleness(&self, n: ReplicationFactor) -> Arc<Report> {
         let this = self.shared.node;
         let others: Vec<_> = self.members().iter().map(|member| member.id).filter(|&id| id != this).collect();
@@ -349,6 +357,7 @@ impl Service {
             reaping: &self.shared.stability,
             usage: &self.shared.usage,
             workers: &self.shared.workers,
+            // The protections that this node runs without, such as TLS.
             insecure: self.shared.access.given_up(),
         }
     }

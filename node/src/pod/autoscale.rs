@@ -8,6 +8,11 @@
 //!   then resizes the StatefulSet itself, to the multiple of the number of zones that [`Autoscaler::resize`] chooses.
 //!
 //! Kubernetes calls the pods of a StatefulSet its "replicas". This file says *pods*, to avoid confusion.
+//!
+//! The methods belong to the `PodAgent`, which keeps a node in step with its StatefulSet. `Scaling` is a snapshot of
+//! that set and of the region's members, and its `members_needed` is the fewest members that the region must keep. A
+//! *move* is the transfer of partitions after a membership change. `api.ensure` gives an existing Kubernetes object the
+//! given fields.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -59,6 +64,8 @@ impl PodAgent {
         // A move that waits for a member that is down may never end, and the other members then need help most.
         let has_moved_recently = self.data_moved_at.lock().is_some_and(|at| at.elapsed() < MOVE_VISIBLE_FOR);
         let can_grow = !has_moved_recently || scaling.members.iter().any(|member| member.is_down);
+        // `scaling.can_shrink()` requires that enough members would remain, that none is down or leaving, and that the
+        // previous scale-down is complete.
         let can_shrink =
             !has_moved_recently && scaling.can_shrink() && self.data_fits_on(scaling, pods.saturating_sub(1)).await;
 

@@ -1,6 +1,9 @@
 //! Tells the operator why a pod or a rollout is waiting, in the log and as a Kubernetes event on the StatefulSet.
 //!
 //! The callers find the same problem on every poll, so the reports are rate-limited.
+//!
+//! The methods belong to the `PodAgent`, which keeps a node in step with its StatefulSet. Its `last_read` has that set
+//! as it was last read from the API server. A *rollout* is a rolling update of the set.
 
 use std::time::Duration;
 

@@ -6,6 +6,10 @@
 //! 1. While a member is down, one pod of the majority keeps writing a heartbeat to a ConfigMap.
 //! 2. A pod that reaches only a minority keeps reading that ConfigMap.
 //! 3. If the heartbeat changes, the majority is alive, so the pod is cut off. Otherwise the pod stays ready.
+//!
+//! The heartbeat is in the *state ConfigMap*, in which the pods record facts about their cluster. Its writer is the pod
+//! with the lowest ordinal among those that are up. The methods at the end belong to the `PodAgent`, which keeps a node
+//! in step with its StatefulSet. Its `last_read` is set once it has read that set from the API server.
 
 use std::cmp::Ordering;
 use std::sync::Arc;

@@ -5,6 +5,11 @@
 //! - `SET-state`, the *state ConfigMap*, has the cluster's ID and size. An empty pod learns from it that a cluster
 //!   exists, and the Helm chart reads it, for example to set the disruption budget.
 //! - `SET-ca` has the CA certificates.
+//!
+//! `SET` is the name of the StatefulSet, and the *lowest* pod is the one with the lowest ordinal. The methods belong to
+//! the `PodAgent`, which polls that set. `Scaling` is a snapshot of the set and of the region's members, and its
+//! `members_needed` is the fewest members that the region must keep. `api.ensure` gives an existing Kubernetes object
+//! the given fields.
 
 use rondo_kubernetes::{Kind, KubernetesError, Pod, Scaling};
 use serde_json::{Value, json};

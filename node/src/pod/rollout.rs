@@ -8,6 +8,10 @@
 //!
 //! Deleting the broken pod gives it the new template. That is left to the operator, because no node can know whether
 //! the new template works: a bad one would break a pod that was about to come back by itself.
+//!
+//! The methods belong to the `PodAgent`, which keeps a node in step with its StatefulSet. Its `stop_delayed` is set
+//! while the node has been told to stop but must wait, and a health check reads its `rollout_blocked`. `scaling()`
+//! returns a snapshot of the set and of the region's members.
 
 use std::sync::Arc;
 

@@ -4,6 +4,11 @@
 //! gives its data to the others. In every other case the node stays a member, and keeps serving its peers until
 //! [`Service::drain_if_safe`](rondo_server::Service::drain_if_safe) lets it stop. Either wait is cut short when the
 //! pod's grace period, after which Kubernetes kills it, is about to end.
+//!
+//! The methods belong to the `PodAgent`, which keeps a node in step with its StatefulSet. Its `last_read` has the set
+//! as last read, and a health check shows its `stop_delayed`. `scaling()` combines the set with the members, and gives
+//! this pod's `Step`: `Leave` if it gives its data to the others, `Receive` if it must go on serving because surplus
+//! members hand their data to it, and `Stop` if it stops as soon as the cluster can spare it.
 
 use std::time::Duration;
 

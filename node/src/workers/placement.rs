@@ -84,6 +84,8 @@ impl Placement {
         }
 
         let sample = ClockSample { now, worked: thread_cpu_time() };
+        // Besides CPU time, the load includes the *strain*: the greatest share that the worker has used of another
+        // limited resource, such as the room in its batches to peers.
         if let Some(report) = meter.on_sample(sample, workers::take_strain) {
             let mut spread = spread.lock();
             let in_use = spread.on_report(report, now);

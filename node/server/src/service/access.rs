@@ -2,6 +2,8 @@
 //!
 //! A token is checked against this node's table, without any message. Creating, replacing or revoking a token is an
 //! edit of the catalogue, on which the voters decide. `catalogue/access.rs` has the table and the edits.
+//!
+//! A `Sender` is the holder of a valid token, as requests are attributed to it, and a `Grant` is what a token permits.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -92,8 +94,12 @@ impl Access {
         let version = self.membership.now().view.as_ref().ok_or(BucketError::NotServing)?.cluster_version();
         let random = rondo_host::random();
 
+        // The closure reads the catalogue's `entries`, and fills `writes` with the entries to change. It runs again if
+        // the voters decide on another edit first.
         let editing = self.membership.edit(move |entries, writes| {
             *writes = change.entries(entries, random)?;
+            // From this cluster version on, the catalogue also keeps a list of the tokens that were revoked or
+            // replaced.
             if version >= ClusterVersion::ENDED_TOKENS {
                 revocations::note(entries, writes);
             }

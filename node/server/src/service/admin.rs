@@ -3,6 +3,9 @@
 //!
 //! [`Admin`] checks what it can locally, such as whether the data would fit on the disks, and passes the request on to
 //! the membership task. The `plan` methods compute the effects of a request without making it.
+//!
+//! A *transfer* copies a partition to a new replica. A *forecast* estimates how much each member's disk would grow,
+//! from counts of the stored data that are either taken now (`Count::Fresh`) or reused (`Count::Recent`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -80,13 +83,16 @@ impl Admin {
 
     /// Computes the partitions that these changes would move, or the reason why the cluster would refuse them.
     fn allowed_plan(&self, view: &View, changes: &[Change]) -> Result<Plan, ChangeError> {
+        // `factors` has the N of every bucket.
         let factors = self.buckets.in_force();
         let plan = view.topology().plan(changes, &factors)?;
 
         for change in changes {
+            // A change must neither abandon the data of a member that is up, nor wait for the data of one that is down.
             check_liveness(view, change)?;
         }
         for change in changes {
+            // Nor may the changes together give up a majority of any partition's replicas.
             view.topology().check_majorities(changes, change, &factors)?;
         }
 
@@ -116,6 +122,7 @@ impl Admin {
         let view = self.membership.now().view.clone().ok_or(RecoverRefused::Interrupted)?;
         let is_down = |node| view.liveness(node) == Liveness::Down;
         let survivors = survivors(view.topology(), lost, is_down)?;
+        // The 0 stands in for the random id of a real recovery.
         Ok(view.topology().recover(&survivors, 0)?)
     }
 
@@ -126,7 +133,8 @@ impl Admin {
         self.membership.recover(lost, by).await
     }
 
-    /// Holds or finishes an upgrade. The command is durable when this returns.
+    /// Holds an upgrade, which keeps the cluster version from rising, or finishes it. The command is durable when this
+    /// returns.
     pub async fn command_upgrade(&self, command: UpgradeCommand, by: &str) -> Result<(), UpgradeError> {
         tracing::info!(?command, by, "an operator sent an upgrade command");
         self.membership.command_upgrade(command).await

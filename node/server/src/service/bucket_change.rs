@@ -11,6 +11,12 @@
 //!
 //! If another client changes the bucket meanwhile, the steps start again. If this node fails after step 2, the other
 //! nodes lift the fence after a timeout. This file does the I/O, and `rules.rs` computes the edits.
+//!
+//! Below cluster version 7, the properties are in the gossiped registry, which has no fences. A change of the mode then
+//! skips steps 2 and 3, and waits for gossip to spread it.
+//!
+//! An *edit* is a closure that reads the catalogue's `entries` and appends to `writes`. `Membership::edit` has the
+//! voters decide on it, and returns its result together with the members that have confirmed it.
 
 mod request;
 pub(super) mod rules;
@@ -61,6 +67,7 @@ impl Service {
         space: SpaceCheck,
     ) -> Result<ChangedBucket, BucketError> {
         let view = self.view().ok_or(BucketError::NotServing)?;
+        // A bucket is grouped because of its name. Members below this cluster version treat its rows as damaged.
         if KeyGroup::applies_to(name) && view.cluster_version() < ClusterVersion::GROUPS {
             return Err(BucketError::NoGroupsYet);
         }
@@ -69,8 +76,10 @@ impl Service {
             name: name.into(),
             request,
             defaults: self.buckets().chosen(),
+            // The bucket's N in the topology, if it was ever resized.
             resized: view.topology().resized(name),
             now_us: self.wall_us(),
+            // The number of the last recovery from lost members that gave up most replicas of some keys.
             last_loss: view.topology().losses().iter().max().copied().unwrap_or(0),
         });
 
@@ -205,7 +214,9 @@ impl ChangeTask {
         let are_all_fenced = fenced.is_some_and(|fenced| members.all(|member| fenced.contains(&member.id)));
 
         match precondition {
+            // The change does not depend on the content, so nothing is listed.
             Precondition::Nothing => Content::Unknown,
+            // The N changes. That needs a resize, unless every replica is empty.
             Precondition::NothingToMove(new_n) => {
                 // A member that lacks the fence would go on writing to the old replicas.
                 if fenced.is_some() && !are_all_fenced {
@@ -224,6 +235,7 @@ impl ChangeTask {
                     Content::Unknown
                 }
             }
+            // The mode changes, or whether the values are documents. That is refused if the bucket has a key.
             Precondition::NoKey => {
                 // Ask all replicas if that can succeed. Otherwise a majority has to do, so that the mode can still be
                 // changed while a node is down.
@@ -286,6 +298,7 @@ fn first_key_listing(driver: &Driver, name: &str, bucket: &Bucket, r: Consistenc
         progress: None,
         after: None,
         limit: 1,
+        // Requests carry the N with which the bucket began. The topology derives the N in force from it.
         n: bucket.first_n(),
         r,
         quorum: QuorumKind::Strict,
@@ -343,6 +356,7 @@ pub(crate) async fn lift_abandoned_fences(shared: Arc<SharedServices>, worker: W
 
 async fn lift_abandoned_fence(shared: &SharedServices, worker: &Worker, name: &str, fence_id: u64) {
     reached("abandoned fences");
+    // The health checks see this background task as busy until the guard is dropped.
     let _job = worker.job();
 
     // Lifting a fence uses only the name and the defaults. The request is never applied.

@@ -20,6 +20,9 @@
 //! - `source.rs` reads and checks the old values, and `deleted.rs` finds the deleted keys.
 //! - `staging.rs` keeps the copy, and `item.rs` writes a key back. `retry.rs` retries all these requests.
 //! - `replicas.rs` says where the converted bucket is stored.
+//!
+//! A bucket's *kind* is which of the three forms it stores: plain values, documents or registers. The *worker* is the
+//! background task on each node that starts the runners.
 
 mod deleted;
 mod item;
@@ -104,6 +107,7 @@ pub enum Cancellation {
 impl Service {
     /// Whether a conversion keeps clients out of this bucket.
     pub fn is_converting(&self, name: &str) -> bool {
+        // The store's rule for a bucket is its own copy of the state by which it admits requests.
         let step = self.driver.local.store().buckets().rule_of(name).conversion;
         let is_closed = step.is_some_and(|step| step != ConversionStep::Cleaning);
         is_closed || Conversion::is_staging_bucket(name)
@@ -258,6 +262,8 @@ impl Service {
             let why = "a conversion needs cluster version 11: finish the upgrade first (see `rondo upgrade`)";
             return Err(BucketError::NotConvertible(why.into()));
         }
+        // A linearizable bucket is lost if the cluster has given up most replicas of some of its keys. It then refuses
+        // requests until an operator accepts the loss.
         if self.is_lost(name) {
             let why = format!("{name} has lost keys: first run `rondo restore` or `rondo bucket accept-loss {name}`");
             return Err(BucketError::NotConvertible(why));
@@ -271,6 +277,7 @@ impl Service {
         }
 
         if space == SpaceCheck::Enforce {
+            // The forecaster estimates whether further data would fit on the members' disks.
             let forecaster = &self.admin().forecaster;
             let bytes = forecaster.bytes_of(name).await.saturating_mul(COPIES_ON_DISK);
             forecaster.check_writes(&view, bytes, wanted.n).await.map_err(BucketError::NoSpace)?;

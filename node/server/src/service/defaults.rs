@@ -1,6 +1,9 @@
 //! The entry points with which an operator changes the cluster's defaults: N, R, W, `strict` and `compatibility`.
 //!
 //! The defaults are one entry of the catalogue. `catalogue/defaults.rs` validates them, and applies them to buckets.
+//!
+//! `compatibility` names the release whose API results the cluster gives. A *resize* changes the N of the buckets that
+//! follow the default, by moving their data.
 
 use rondo_ring::{ClusterVersion, Compatibility};
 use serde_json::{Map, Value};
@@ -20,6 +23,7 @@ impl Service {
     pub fn plan_defaults(&self, fields: &Map<String, Value>) -> Result<Defaults, BucketError> {
         let view = self.view().ok_or(BucketError::NotServing)?;
 
+        // Each of these fields came with a cluster version. The request needs that of the newest field that it sets.
         let needed_version = if fields.contains_key(Defaults::COMPATIBILITY) {
             ClusterVersion::COMPATIBILITY
         } else if fields.contains_key("strict") {
@@ -31,6 +35,7 @@ impl Service {
             return Err(BucketError::Upgrading(needed_version));
         }
 
+        // `chosen` returns the present defaults. The fields are validated against the replica slots of the regions.
         self.buckets().chosen().changed(fields, view.topology().places()).map_err(BucketError::Refused)
     }
 

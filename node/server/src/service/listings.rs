@@ -19,9 +19,13 @@ impl Service {
 
     /// Returns a page of a bucket's keys. The trace is sent with every request to the peers.
     pub async fn list(&self, mut request: ListRequest, trace: Option<Arc<Trace>>) -> Result<ListAnswer, Failure> {
+        // The bucket may be fenced, or may have got another N since the request was prepared. Then wait for the fence
+        // to be lifted, and use the N that the bucket has afterwards. `request.n` is the N with which the bucket began,
+        // and `.n()` is its number.
         if !self.driver.may_read_with(&request.bucket, request.n) {
             let n = self.driver.n_after_fence(&request.bucket, request.n, request.deadline).await?;
             if n.n() != request.n.n() {
+                // A numeric R was meant for the old N, so it becomes a level such as `quorum`, which suits any N.
                 request.r = request.r.for_any_n(request.n.n());
             }
             request.n = n;
@@ -30,8 +34,10 @@ impl Service {
         let view = self.view().ok_or(Failure::Busy)?;
         let bucket = request.bucket.clone();
         let n = request.n.n();
+        // Note the bucket's state in the store, to detect a conversion (a change of its mode or N) during the listing.
         let rule_before = self.driver.local.store().buckets().rule_of(&bucket);
 
+        // `vital` makes a panic in the listing end the process, and not just this request.
         let page = vital(self.driver.list(request, &view, None, trace.as_deref())).await;
 
         // A conversion drops the bucket's rows and writes them again, so a page that overlapped one may lack keys.

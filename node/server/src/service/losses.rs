@@ -45,6 +45,7 @@ impl Service {
                 return Ok(false);
             }
 
+            // Recoveries are numbered. The bucket is open once it has accepted the last one that lost keys with its N.
             bucket.state.accepted_loss = topology.last_loss(bucket.n);
             let text = Value::Object(entry_fields(&bucket, entries)).to_string();
             writes.push((name.clone(), Some(text)));

@@ -100,6 +100,7 @@ impl Service {
 
         let mut announced = notices.announced.lock().await;
         let now = self.now();
+        // This makes the bucket serial on this node for a few more seconds, and returns since when it has been so.
         let serial_since = notices.serial.extend(bucket, now);
 
         announced.retain(|_, announced_at| now < *announced_at + RENEWAL_INTERVAL);

@@ -6,6 +6,9 @@
 //!
 //! A read can demand a result that covers the client's context. If the replicas cannot provide one, the read is retried
 //! here with a smaller context: see [`retry_with_reduced_context`].
+//!
+//! A read also waits here while its bucket is fenced. A write gets an `Attempt`, which tells the replicas whether it is
+//! a retry and when its first attempt began, so that they can look for its receipt.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,7 +67,9 @@ impl Service {
         let Some(age) = age else { return Attempt { series, ..Attempt::default() } };
 
         let age_us = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
+        // `slowest_us` is a time that the clock of every member has reached.
         let since_us = self.driver.local.store().clock().slowest_us().saturating_sub(age_us);
+        // `is_repeated` marks any retry, and `is_resent` one that the client itself has made.
         Attempt { is_repeated: true, is_resent: true, since_us, series, ..Attempt::default() }
     }
 
@@ -100,6 +105,7 @@ impl Service {
         request: ReadRequest,
         trace: Option<Arc<Trace>>,
     ) -> impl Future<Output = Answered<ReadAnswer>> + Send + use<> {
+        // The read can begin at once unless the bucket is fenced, or has got another N since the read was prepared.
         if self.driver.may_read_with(request.key.bucket(), request.n) {
             return Either::Left(start_read(&self.shared, &self.driver, request, trace));
         }
@@ -131,6 +137,7 @@ impl Service {
 async fn wait_for_fence(driver: &Driver, mut request: ReadRequest) -> Result<ReadRequest, Failure> {
     let n = driver.n_after_fence(request.key.bucket(), request.n, request.deadline).await?;
     if n.n() != request.n.n() {
+        // A numeric R was meant for the old N, so it becomes a level such as `quorum`, which suits any N.
         request.r = request.r.for_any_n(request.n.n());
     }
     request.n = n;
@@ -146,6 +153,7 @@ fn start_read(
     trace: Option<Arc<Trace>>,
 ) -> impl Future<Output = Answered<ReadAnswer>> + Send + use<> {
     // Only a read with a context may have to be retried. The state for that is boxed, to keep other reads small.
+    // `at_least` is the context that the result must cover.
     let retry = if request.at_least.is_some() {
         Some(Box::new((shared.clone(), driver.clone(), request.clone())))
     } else {

@@ -3,6 +3,10 @@
 //! The transport (`rondo_peers`) calls [`Handler`] with two kinds of request. A *replica request* is a coordinator's
 //! read or write, and goes to `request/replica.rs`. A *control message* is anything else, such as gossip, anti-entropy
 //! or a status report. Its first byte, the tag, says which [`ControlMessage`] it is.
+//!
+//! `answer::<M>` decodes a frame as the request of message `M`, passes it to a closure, and encodes the closure's
+//! result as the response. A *disk report* is what a node says about its own disk, and travels with each membership
+//! message. A *disk record* is what a node remembers of another node's disk, which that node asks for when it starts.
 
 #[cfg(test)]
 mod releases;
@@ -76,6 +80,7 @@ pub(crate) struct Handler {
 
 impl PeerHandler for Handler {
     fn replica(&self, from: NodeId, request: ReplicaRequest, arrival: Arrival, reply: ReplyTo) {
+        // `Deliver` carries a hint. The schedule of anti-entropy is told that missed writes are arriving in this way.
         if let ReplicaRequest::Deliver { .. } = &request {
             self.anti_entropy.on_rows(Supply::Hints);
         }
@@ -155,11 +160,13 @@ impl Handler {
                 })
                 .await
             }
+            // The sizes of the buckets that have a quota.
             SizesMessage::TAG => {
                 let view = self.membership.now().view.clone();
                 answer::<SizesMessage>(frame, async |request| self.usage.quotas().answer(view.as_deref()?, request))
                     .await
             }
+            // The padding is sent back, which shows whether packets of full size get through.
             EchoMessage::TAG => answer::<EchoMessage>(frame, async |padding| Some(padding)).await,
             ConversionMessage::TAG => {
                 answer::<ConversionMessage>(frame, async |request| Some(members::answer(&self.driver, request).await))

@@ -25,9 +25,12 @@ impl Service {
 
         // After a recovery has given up most copies of some keys, counters could go back and locks could seem free.
         if self.buckets().is_lost_in(&view, request.key.bucket()) {
+            // The bucket is then *lost*, and fails as if no replica could be reached until an operator accepts the
+            // loss.
             return without_replicas(request.n, Outcome::NotApplied).into();
         }
 
+        // This also resolves the intents of transactions that are in the way. `vital` makes a panic end the process.
         vital(self.driver.register_resolving(request, view, trace, Caller::Client)).await
     }
 
@@ -43,6 +46,7 @@ impl Service {
 
     /// A counter that a key of a linearizable bucket has reached. 0 if this node does not know the key.
     pub fn counter_reached(&self, key: &Key) -> u64 {
+        // The counter numbers the key's versions. An attempt that begins now can only write a higher one.
         vital_call(|| self.driver.local.store().registers().counter_reached(key))
     }
 
@@ -77,6 +81,7 @@ impl Service {
     fn admit_transaction(&self, request: &TransactionRequest) -> Result<ClusterVersion, TransactionFailure> {
         request.check()?;
 
+        // The first argument of `not_applied` is the index of the line that caused the failure, if one did.
         let view = self.view().ok_or(TransactionFailure::not_applied(None, Cause::Key(Failure::Busy)))?;
         if view.cluster_version() < ClusterVersion::TRANSACTIONS {
             return Err(TransactionFailure::not_applied(None, Cause::TooEarly));

@@ -9,6 +9,9 @@
 //!
 //! Until all checks have passed, the drain is *provisional*: it ends by itself a few seconds after the last request.
 //! A caller that gives up therefore leaves no member drained.
+//!
+//! A *drained* member turns its clients away, but still serves its peers. A replica is *behind* if it lacks writes that
+//! it has yet to receive. `Overview` sends the requests to other members, and `Observer` judges their reports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,6 +71,7 @@ impl Service {
         if let Some(reason) = self.observer().reason_to_keep_serving(&view, &survey, node) {
             return Err(reason);
         }
+        // `reason_to_keep_serving` ignores replicas that are behind, whereas `reason_to_wait`, below, counts them.
         let was_drained = survey.is_drained(node);
 
         overview.set_drained_provisionally(&view, drain(true)).await.ok_or(NOT_RESPONDING)?;
@@ -161,6 +165,7 @@ fn what_is_left(view: &View, handover: Handover) -> Option<String> {
     match handover {
         Handover::Starting => Some("it is checking its disk".into()),
         Handover::Hints { target } => Some(format!("it is delivering its hints for {}", name_of(view, NodeId(target)))),
+        // A late write was made in a generation of its bucket that has ended. It is moved to a special bucket.
         Handover::LateWrites => Some("it has late writes that are not in their bucket yet".into()),
         Handover::Partitions { left } => {
             Some(format!("it is copying {} to other replicas", counted(left, "partition", "partitions")))

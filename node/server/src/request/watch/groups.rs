@@ -8,6 +8,10 @@
 //! 3. A change feed needs a majority of those replicas. If the majority is down but reads need fewer, the watch goes on
 //!    *provisionally*, from the logs in memory and with their ids. An id of the other kind counts as a gap, so a client
 //!    is told when this begins and when it ends.
+//!
+//! A *subscription* is a client's stream of live events, and its *scope* is the set of keys that it covers. Every event
+//! has an *id*, from which a client can resume. The ids come from the bucket's change feed if it has one, and otherwise
+//! from the *logs* of recent writes that members keep in memory. `name` is always the name of the bucket.
 
 use std::sync::Arc;
 
@@ -59,6 +63,7 @@ impl Watches {
         if present.scope.is_whole() {
             // Without a change feed, absent members only make the id stand still. The events still arrive, so the
             // watcher is spared the repeated events of a switch.
+            // A subscription is cut off if it reaches too few members. It has a `feed_id` if it uses a change feed.
             let is_stuck = present.is_cut_off() || (present.feed_id().is_some() && self.lacks_members(name));
             return if is_stuck { self.partition_scope(name, group) } else { None };
         }
@@ -77,6 +82,7 @@ impl Watches {
         let topology = view.topology();
         let n = view.replication(name, bucket.first_n());
         let placement = view.placement(group, n);
+        // "Left" means remaining: the node is not known to be down.
         let is_left = |node: NodeId| view.liveness(node) != Liveness::Down;
         let quorum_at = |level| Quorum::of(topology, &placement, (LevelUse::Read, level), site(topology, view.this()));
 
@@ -88,6 +94,7 @@ impl Watches {
         };
 
         let can_read = replicas > 0 && replicas + fallbacks >= read.required().into();
+        // The follower quorum is the majority that must have a write before the change feed reports it.
         let can_follow_feed = quorum_at(bucket.follower_quorum()).is_met_by(is_left);
         if !can_read || can_follow_feed {
             return None;
@@ -120,6 +127,8 @@ impl Watches {
 
         let replicas = view.topology().members().iter().filter(|member| witnesses.may_own_keys(member.id));
         let away = replicas.filter(|member| view.liveness(member.id) != Liveness::Up).count();
+        // Each acknowledged write is on at least `writes_min` members, so that many could have its only copies. With N
+        // = 3, two could be a majority of a key's replicas.
         away >= witnesses.writes_min.min(2)
     }
 }

@@ -7,6 +7,14 @@
 //! A replica can die before it reports a write, so a write does not wait for ever. An event that is sent before every
 //! read shows its write is *early*. It is repeated for each further replica that reports, until reads do show the
 //! write. So a client that reads the key after each event always ends up with the last value.
+//!
+//! `Visibility` says whether reads show a write. It rises from `Partial` (a read can miss it) through `AmongThoseUp` (a
+//! read can miss it, but every replica that is up has it) to `Everywhere` (no read can miss it). An event is due from
+//! `AmongThoseUp` on, and is early below `Everywhere`.
+//!
+//! Reports come from each node's *log* of recent writes, where each has a *stamp*, a time in µs. An event's *id* is a
+//! stamp from which a client can resume. The same state also serves a client that has caught up on missed events:
+//! `after_these` removes the live events that would repeat them.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -54,6 +62,7 @@ pub struct KeyStates {
     last_number: u64,
     /// The keys and states that the next call of [`Self::events`] returns.
     due: Vec<(String, Object)>,
+    /// The latest expiries of values that have had an event. The caller adds them, because `add` handles only writes.
     pub(super) expiries: ReportedExpiries,
 }
 
@@ -284,6 +293,7 @@ impl KeyStates {
 
         // A register's new leader writes again what its predecessor had sent only to some replicas. That is a new
         // version, but clients see no difference.
+        // The `appearance` of a register is what a client can see of it.
         let is_restated = sent.object.register().is_some() && sent.object.appearance() == write.object.appearance();
         if !was_early && is_restated {
             sent.object.merge(write.object.clone());

@@ -5,6 +5,10 @@
 //!
 //! A bucket has a log from the first request for it until ten minutes after the last one. So a client that comes back
 //! within that time gets what it has missed, unless the log has outgrown its share of memory.
+//!
+//! A stamp is a time in µs that rises with each change. A request names a *scope*, which is a whole bucket or one
+//! partition of it, and its page has only the keys of that scope. The store also reports values that expire, and they
+//! are logged like writes.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -116,6 +120,7 @@ pub(crate) struct ChangeLog {
     begun: Notify,
     /// Notified when any log gets a change.
     grown: Notify,
+    /// Permits that limit the concurrent reads of the change feed from this node's disk. The logs do not use them.
     pub(super) feed_pages: PageReaders,
 }
 

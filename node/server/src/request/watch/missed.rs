@@ -6,6 +6,9 @@
 //!
 //! Each acknowledged write is in the logs of at least `writes_min` of the members that the watch depends on, its
 //! *witnesses*. If that many are absent or have lost a part of their logs, the client is told of a gap.
+//!
+//! `Watches` is this node's state for all watches. A *scope* is the keys that a watch covers: a whole bucket, or one
+//! partition of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -67,12 +70,15 @@ impl Watches {
     /// too few replicas respond, the parts end without [`Missed::End`].
     pub fn missed(self: &Arc<Self>, live: &Subscription, prefix: &str, after: WatchPosition) -> mpsc::Receiver<Missed> {
         let (parts, received) = mpsc::channel(1);
+        // A provisional subscription does without the bucket's change feed, because too few replicas are up. Any other
+        // is narrowed to one partition if the prefix lies within a group.
         let scope = if live.is_provisional() { live.scope.clone() } else { self.scope_of(&live.scope.bucket, prefix) };
 
         let this = self.clone();
         let prefix = prefix.to_owned();
         self.own_runtime.spawn(rondo_host::task(async move {
             // An error means that the client is gone.
+            // `period_of` returns when the bucket's change feed began, or `None` if the scope uses no feed.
             let _ = match this.period_of(&scope) {
                 Some(_) => this.read_feed(scope, prefix, after, parts).await,
                 None => this.read_logs(scope, prefix, after.id, parts).await,
@@ -92,6 +98,8 @@ impl Watches {
     ) -> Result<(), SendError<Missed>> {
         let mut merger = self.merger_after(&scope, after);
         let writes_min = merger.witnesses.writes_min;
+        // The backlog merges the replicas' reports of a write into one event, which it holds back until it is due. A
+        // `Point` is a position in the order of the stamps.
         let mut backlog = Backlog::new(Reporting::EachWrite, Point::after(after));
         let mut id = after;
 
@@ -122,6 +130,7 @@ impl Watches {
                 parts.send(Missed::Events(events)).await?;
             }
 
+            // The id advances only as far as no change that the backlog still holds is passed over.
             id = backlog.point(read_upto).stamp.max(id);
         }
 
@@ -131,6 +140,7 @@ impl Watches {
     /// Chooses the logs that must be read for a scope after a stamp.
     fn merger_after(&self, scope: &Scope, after: u64) -> LogMerger {
         let mut members = self.members();
+        // The roster records when each former member left. Its logs went with it, so it counts as absent.
         let departed = self.roster.lock().departed.values().filter(|left_us| **left_us > after).count();
 
         let view = self.membership.now().view.clone();

@@ -10,6 +10,10 @@
 //!
 //! The *tie number* is 0, unless the point lies between several changes that have the same stamp. Released clients
 //! accept only a number as the id, so anything more goes into a [`Cursor`], which they get in the field `resume`.
+//!
+//! A period begins when the feed is turned on, and again whenever it starts afresh, as after a change of the bucket's
+//! mode. For example, if the period began at a time that ends in 250, the point after stamp 7 has the id 7250. The
+//! point between two changes that both have stamp 8 has the tie number 1, and so the id 7251.
 
 use std::fmt;
 use std::str::FromStr;

@@ -4,6 +4,10 @@
 //! From cluster version 7 on, the logs can also report expiries. Older nodes do not know of them, so both additions
 //! come at the end of the message. The request ends with a byte that asks for expiries. Only then does the response
 //! include them, and it ends with the time of expiry, if any, for each of its changes.
+//!
+//! Each node keeps a *log* in memory of its recent writes to each watched bucket. A `LogRequest` asks for the changes
+//! after a position in one log, and a `ChangePage` has the next of them. A page is `None` if the node cannot keep that
+//! log. An *expiry* is a change which says that a value's TTL has run out.
 
 use std::borrow::Cow;
 use std::time::Duration;

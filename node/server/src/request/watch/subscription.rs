@@ -3,6 +3,9 @@
 //! All clients that watch the same scope, a bucket or one partition of it, share a `WatchedBucket`. The first of them
 //! creates it, which makes the members begin to log the scope's writes. A [`Subscription`] is returned only once enough
 //! members do so, because a write before that would be missed.
+//!
+//! Every entry of a member's log has a *stamp*, a time in µs. An *id* is the position from which a client can resume.
+//! It is a stamp up to which the logs have been read, or a position in the bucket's change feed if there is one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +38,7 @@ impl Watches {
 
     pub(super) async fn subscribe_to(self: &Arc<Self>, scope: Scope) -> Result<Subscription, WatchRefused> {
         let bucket = self.get_or_watch(&scope)?;
+        // The witnesses are the members whose logs the watch depends on. `progress` signals that a log has been read.
         self.update_witnesses(&scope, &bucket);
 
         let mut progress = bucket.progress.subscribe();
@@ -47,12 +51,15 @@ impl Watches {
 
         // A timeout is no failure. A member that does not respond is down, or will be soon.
         let _ = timeout(BEGIN_MAX, begun).await;
+        // If the bucket has a change feed, wait until the ids come from that feed.
         self.until_feed_begins(&scope, &bucket).await?;
 
         let mut state = bucket.state.lock();
         if !state.has_enough(LogPosition::is_logging) {
             return Err(WatchRefused::Unreachable);
         }
+        // Let the id pass the members that have never responded. Otherwise it would stay before the beginning of the
+        // other logs, and resuming from it would be a gap. This skips writes, so it is done only without watchers.
         if !bucket.has_watchers() {
             state.pass_absent();
         }
@@ -74,6 +81,8 @@ impl Watches {
             }
 
             let bucket = WatchedBucket::new(&self.members());
+            // This task advances the id whenever the bucket has a change feed. `added` wakes the tasks that poll the
+            // logs.
             let follow_feed = self.clone().follow_feed(scope.clone(), Arc::downgrade(&bucket));
             watched.insert(scope.clone(), bucket);
 

@@ -8,6 +8,9 @@
 //! - *Far* members are those of other sites, if the bucket reads and writes with `local-quorum`. The members of this
 //!   node's site also log the writes of other sites, as soon as those arrive. So the watch goes on without a gap while
 //!   the site is cut off.
+//!
+//! A watch's *scope* is the keys that it covers: a whole bucket, or one partition of it. A `Replication` is a bucket's
+//! N `before` and `after` a change of N. The two are equal unless such a change is under way.
 
 use std::collections::BTreeSet;
 
@@ -40,6 +43,7 @@ impl Witnesses {
 
     /// The witnesses of a scope. With regions or `local-quorum`, this looks at every partition.
     pub(super) fn of(view: &View, scope: &Scope, bucket: &Bucket) -> Self {
+        // The topology derives the N in force from the N with which the bucket began.
         let n = view.replication(&scope.bucket, bucket.first_n());
         let replicas = fewest_replicas(view, n, bucket);
 
@@ -122,6 +126,7 @@ fn smallest_write_quorum(view: &View, n: Replication, bucket: &Bucket, site: &st
 fn outsiders(view: &View, scope: &Scope, n: Replication) -> Vec<NodeId> {
     let members = view.topology().members();
     if let Some(partition) = scope.partition(view.partitions()) {
+        // These are the partition's replicas, both old and new if it is moving.
         let holders = view.holders(partition, n);
         return members.iter().map(|member| member.id).filter(|node| !holders.contains(node)).collect();
     }

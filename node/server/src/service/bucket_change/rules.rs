@@ -7,6 +7,14 @@
 //!
 //! A bucket's *first N* is the N with which it began. Once the bucket has data, its first N never changes. Another `n`
 //! then only marks it as `resized_from` that N, and the topology moves the data in a *resize*.
+//!
+//! Before some changes, the caller *examines* the bucket, which means that it lists the bucket to see whether it is
+//! empty. The fence keeps writes out between that listing and the change. `bucket.state` is the part of an entry that
+//! the cluster maintains itself, such as the fence and the generation. The *defaults* are the cluster's properties for
+//! buckets that do not set their own.
+//!
+//! A *late write* is one that was made in a generation of its bucket that has since ended. Nodes keep such values in
+//! the bucket `LATE_WRITES_BUCKET`.
 
 use std::sync::Arc;
 
@@ -118,6 +126,8 @@ impl Change {
 
     /// Says what the change needs to know about the bucket's content. Fails if it is refused whatever the content.
     pub(super) fn precondition(&self, current: &Bucket, defaults: &Defaults) -> Result<Precondition, BucketError> {
+        // A conversion rewrites a bucket's data in another mode. It closes the bucket meanwhile, and keeps a copy in a
+        // staging bucket. Neither may be changed.
         if current.state.is_closed() || Conversion::is_staging_bucket(&self.name) {
             return Err(BucketError::Converting(self.name.clone()));
         }
@@ -281,6 +291,7 @@ impl Change {
     /// Since when the change feed is complete after the change. `None` if the bucket is to have no feed.
     fn feed_start(&self, current: &Bucket, wanted: &Bucket) -> Option<FeedStart> {
         let retention = wanted.keep_changes?;
+        // `began_us` is when the feed was started, and `after_us` is the time after which it has every change.
         let starts_now = FeedStart { began_us: self.now_us, after_us: self.now_us };
 
         let Some(old_retention) = current.keep_changes else { return Some(starts_now) };
@@ -301,6 +312,7 @@ impl Change {
         }
 
         // Changes that are older than the old retention may be gone already.
+        // The retention, counted from time 0, is its length in µs.
         let old_retention_us = old_retention.after(0);
         let oldest_kept_us = self.now_us.saturating_sub(old_retention_us);
         Some(FeedStart { after_us: old_start.after_us.max(oldest_kept_us), ..old_start })

@@ -3,6 +3,9 @@
 //! A deleted key may still have receipts, and the conversion must copy them. Otherwise the retry of an old PUT could
 //! bring the value back. No listing shows deleted keys, so the conversion asks every member for its own, a page at a
 //! time, and merges the pages.
+//!
+//! A *conversion* writes every key of a bucket anew, for another mode or N, while the bucket is *closed* to clients. A
+//! *row* here is a key as the storage engine encodes it. Each member returns its rows in that order.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -40,6 +43,7 @@ impl DeletedKeysWalk {
             return Ok(None);
         }
 
+        // The age of receipts is measured at `at_us`, because no client can retry while the bucket is closed.
         let question =
             Question::DeletedKeys { bucket: self.bucket.clone(), after: self.after.clone(), at_us: self.closed_us };
 

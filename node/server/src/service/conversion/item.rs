@@ -3,6 +3,10 @@
 //! Writing back must be safe to repeat, because requests are retried, and because another node may take the conversion
 //! over while the old runner still writes. So all these writes have one reserved write id, and none of them replaces a
 //! version. A store accepts that id only during the step `Filling`, and no other id at that time.
+//!
+//! A *conversion* gives a bucket with data another mode or N. One node, the *runner*, copies the keys to a temporary
+//! *staging bucket*, has the old rows dropped, and writes the keys back in the step `Filling`. An error is a
+//! `WaitReason`, which says what the runner has to wait for. `WaitReason::Copy` means that the staged copy is unusable.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -61,6 +65,7 @@ impl Item {
 
     /// Writes the key to the converted bucket, which has this name and these properties.
     pub(super) async fn write(&self, driver: &Arc<Driver>, name: &str, bucket: &Bucket) -> Result<(), WaitReason> {
+        // `slowest_us` is a time that the clock of every member has reached.
         let now_us = driver.local.store().clock().slowest_us();
         let mut change = match &self.value {
             Some(value) if !value.has_expired(now_us) => value.put(bucket, now_us).await?,
@@ -82,6 +87,7 @@ impl Item {
         change.blind = BlindPut::Sibling;
         change.conflict = bucket.conflict;
         change.metadata.write_id = Metadata::id_of_conversion(bucket.state.generation);
+        // The new row takes over the receipts of the old one.
         change.attempt.inherited = self.requests.clone();
 
         let key = Key::new(name, &self.key).map_err(|_| WaitReason::Copy)?;
@@ -173,6 +179,7 @@ pub(super) async fn write(
     // All attempts share one id, so that replicas recognise a retry. It is random unless the change has one.
     let write_id = match NonZeroU64::new(change.metadata.write_id) {
         Some(write_id) => write_id,
+        // The lowest bit is set so that the id is not zero.
         None => NonZeroU64::MIN | (rondo_host::random() >> 1),
     };
 
@@ -208,6 +215,7 @@ async fn create_register(driver: &Arc<Driver>, key: &Key, bucket: &Bucket, chang
             key: key.clone(),
             n: bucket.n,
             operation: Operation::Write(Box::new(change.clone())),
+            // No version counter of the key is known.
             reached: 0,
             was_attempted: false,
             is_leased: false,

@@ -8,6 +8,10 @@
 //!
 //! After that, a read of all replicas sees every acknowledged write. The same message also fetches a member's deleted
 //! keys, and asks whether its disk is full.
+//!
+//! A *conversion* writes every key of a bucket anew, for another mode or N, and the *runner* is the node that carries
+//! it out. The runner needs the members' highest round so that later registers can begin above it. Otherwise ETags
+//! could go back.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,6 +54,7 @@ impl ControlMessage for ConversionMessage {
 pub(crate) enum Question {
     Step(StepQuestion),
     /// Asks for a page of deleted keys. See [`deleted_keys`](rondo_storage::store::Buckets::deleted_keys).
+    /// The page begins after the encoded key `after`. The age of the keys' receipts is measured at the time `at_us`.
     DeletedKeys {
         bucket: String,
         after: Option<Bytes>,

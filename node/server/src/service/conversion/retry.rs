@@ -3,6 +3,9 @@
 //! A failed request is retried for a few seconds, with exponential backoff. After that, the caller gets a [`WaitReason`],
 //! which says what the conversion would have to wait for. The runner then undoes the conversion, or, if it is too late
 //! for that, reports the holdup in the status and tries again.
+//!
+//! A *conversion* writes every key of a bucket anew, for another mode or N. The *runner* is the node that carries it
+//! out. It is too late to undo a conversion once the bucket's old rows have been dropped.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +38,7 @@ where
         let view = (driver.newest_view)().ok_or(WaitReason::Replicas)?;
         let deadline = driver.clock.now() + ATTEMPT_MAX;
 
+        // `vital` makes a panic in the attempt end the process.
         match vital(attempt(view, deadline)).await {
             Ok(response) => return Ok(response),
             Err(Failure::LowDisk) => return Err(WaitReason::Space),

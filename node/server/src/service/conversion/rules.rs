@@ -10,6 +10,14 @@
 //! `undo_if_early` and `cancel` jump to `Cleaning`. The node that runs a conversion, its *runner*, can be replaced at
 //! any time. So `freeze`, `switch`, `open` and `end` change nothing and return false unless their caller is still the
 //! runner, and the conversion is still in the expected step.
+//!
+//! A conversion gives a bucket with data another *kind* (plain values, documents or registers), or its registers
+//! another N. The bucket is *closed* to clients until the last step. In `Draining`, earlier writes finish. In
+//! `Copying`, the keys go to a temporary *staging bucket*, in batches called *pages*. In `Filling`, they are written
+//! back, and in `Cleaning` the staging bucket is deleted.
+//!
+//! A *resize* is the ordinary way to change the N of an eventual bucket, by moving data. It starts from the bucket's
+//! *first N*, the one with which its rows were first placed.
 
 use rondo_coordinator::{Bucket, BucketState, Conversion, Extent, WaitReason};
 use rondo_gossip::catalogue::{Entries, Writes};
@@ -161,6 +169,7 @@ impl<'a> BucketEntry<'a> {
         writes: &mut Writes,
     ) -> Result<bool, BucketError> {
         let Some(conversion) = self.expected_conversion(id, runner, ConversionStep::Copying) else { return Ok(false) };
+        // A recovery from lost members has given up most replicas of some registers, so the copy may be incomplete.
         if self.bucket.is_lost(topology) {
             return Err(BucketError::NotConvertible("the bucket has lost keys in a recovery".into()));
         }

@@ -7,6 +7,11 @@
 //!
 //! At any time, an operator can cancel the conversion, or another node can take it over. So the runner keeps checking
 //! the catalogue. It also reports its progress there, which shows the other nodes that it is alive.
+//!
+//! A conversion gives a bucket with data another mode or N. The *staging bucket* is a temporary bucket whose values are
+//! *pages*, each a list of `Item`s. An item is one key with its value and its receipts. An `Extent` counts pages and
+//! keys, and a `WaitReason` says what a failed attempt has to wait for. A *group* in this file is just a batch of keys
+//! that are read together.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -155,6 +160,7 @@ impl Runner {
         let closed_us = self.now_us();
 
         self.advance(move |entry, writes| Ok(entry.freeze(id, node, writes))).await?;
+        // Later registers must begin above this round, or their ETags could go back.
         let round = self.await_members(ConversionStep::Copying).await?;
 
         let before = self.shared.buckets.get(&self.name);

@@ -6,6 +6,10 @@
 //!
 //! A key's recent receipts are copied together with its value, so that a retry is still recognised afterwards. That is
 //! why deleted and expired keys are read too.
+//!
+//! A *conversion* gives a bucket another *kind*: plain values, documents or registers. Its *plan* is a dry run for the
+//! operator. Its *runner* is the node that copies each key, as an `Item`, to a temporary *staging bucket*. A *group* in
+//! this file is just a batch of keys that are read together.
 
 use std::sync::Arc;
 
@@ -72,6 +76,7 @@ pub(super) struct CheckedPage {
 impl Source {
     /// Checks the next keys of a bucket that clients may still be writing.
     pub(super) async fn check_page(&self, after: Option<String>) -> Result<CheckedPage, &'static str> {
+        // `slowest_us` is a time that the clock of every member has reached.
         let now_us = self.driver.local.store().clock().slowest_us();
         let page = self.list_at(now_us, after).await?;
         let mut checked = CheckedPage {
@@ -234,6 +239,7 @@ fn examine(
     needs_json: bool,
     now_us: u64,
 ) -> KeyContent {
+    // `render` builds the JSON of a document as its value. `shown` gives the versions that a client's read returns.
     object.render();
     let shown = Vec::from_iter(object.shown(now_us, conflict));
 

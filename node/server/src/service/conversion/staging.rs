@@ -3,6 +3,10 @@
 //! It is an ordinary eventual bucket, so it is replicated and repaired like any other. Its keys are page numbers, from
 //! 0, and each value is a *page*: a list of [items](Item), one for each key of the converted bucket. The conversion
 //! writes each page once, reads it to write the keys back, and finally deletes it.
+//!
+//! A *conversion* gives a bucket another mode or N, by copying its keys here, dropping its rows, and writing the keys
+//! back. An error is a `WaitReason`, which says what the conversion has to wait for. `WaitReason::Copy` means that a
+//! page is missing or cannot be decoded.
 
 use std::sync::Arc;
 
@@ -57,6 +61,7 @@ impl Staging {
 
     /// Deletes all pages.
     pub(super) async fn clear(&self) -> Result<(), WaitReason> {
+        // A change without a value is a delete.
         let delete = plain_change(None);
         let quorum = ConsistencyLevel::Quorum;
 

@@ -3,6 +3,9 @@
 //! The catalogue names one node as the *runner* of each conversion. Every node watches those entries, and starts a
 //! [`Runner`] for each that names it. A runner reports its progress to the catalogue every few seconds. If a
 //! conversion's entry stops changing, a voter takes over by naming itself as the runner.
+//!
+//! A *conversion* writes every key of a bucket anew, for another mode or N. A `Worker` is the handle through which a
+//! background task shows the health checks that it is busy or has failed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -83,6 +86,8 @@ async fn supervise(shared: Arc<SharedServices>, driver: Arc<Driver>, worker: Wor
 
             let is_running = runners.contains_key(&conversion.id);
             if !is_running && (driver.newest_view)().is_some() {
+                // The order is the operator's request. Only the node that received it has it, so after a takeover or a
+                // restart it is `None`.
                 let order = shared.conversions.orders.lock().remove(&conversion.id);
                 let runner = Runner::new(shared.clone(), driver.clone(), name.clone(), conversion.id);
                 runners.insert(conversion.id, rondo_host::spawn(worker.work(runner.run(order))));
