@@ -3,6 +3,10 @@
 //! A *row* lists the replicas of one partition, as indexes into the members, and a *slot* is a position in a row. The
 //! order matters because the first replica coordinates forwarded writes, and because a bucket with a smaller N uses
 //! only the first slots. A node that came first in too many rows would get too much of that work and data.
+//!
+//! The slots are settled one after another. For each slot, `balance` evens out how often each node has it: a node above
+//! its *share* (the number of rows in which it should have the slot) *hands the slot over* to another replica of the
+//! same row, and the two swap positions. `ZoneRules` gives each node's zone, and the length of a row, its *width*.
 
 use crate::balance::{UnitExchange, balance};
 use crate::share::{Share, ZoneRules};
@@ -47,6 +51,7 @@ impl<'a> SlotColumn<'a> {
             }
         }
 
+        // A node should get an equal part of each remaining slot: with 90 open rows and 3 open slots, this one in 30.
         let open_slots = rules.width() - slot;
         let shares = open_rows.into_iter().map(|count| Share::part(count, open_slots)).collect();
         Self { rules, rows, slot, shares, held }

@@ -103,6 +103,7 @@ fn fallback_candidates(members: &[Member], partition: usize, row: &Replicas) -> 
         let Some(region) = row.iter().position(|&replica| region_name(replica) == region_name(node)) else { continue };
 
         let node_hash = xxh3_64_with_seed(&members[usize::from(node)].id.0.to_be_bytes(), 0);
+        // `Random::nth` is the n-th number drawn from a seed, so it serves as a hash of the node and the partition.
         let score = Random::nth(node_hash, partition as u64 + 1);
         candidates.push(FallbackCandidate { node, region, score });
     }

@@ -183,6 +183,8 @@ pub(crate) fn shares(members: &[Member], rules: &ZoneRules, partitions: usize) -
     let cluster_total = |scale: f64| (0..rules.zones()).map(|zone| zone_total(zone, scale)).sum();
 
     let all_replicas = rules.width as f64 * partitions;
+    // Every weight is at least 1, so at the scale `partitions` each node stores all partitions. The search need not go
+    // higher.
     let cluster_scale = scale_reaching(all_replicas, partitions, cluster_total);
 
     // A zone that is held at one of its bounds needs a scale of its own, at which its members add up to that bound.

@@ -6,6 +6,11 @@
 //!
 //! - *Copies*: a node that was not a replica of the partition at the beginning has to copy its data (R5).
 //! - *Neighbours*: two nodes are neighbours if they share a partition. If both fail, some keys lose their quorum (R7).
+//!
+//! A node's *load* is the number of partitions of which it is a replica, and its *share* is the number that it should
+//! have: a fraction (`exact`), which may be rounded to `floor` or `ceil`. `ZoneRules` says how many replicas a row has
+//! (its *width*), and how many of them each zone may have. Balancing makes exchanges through the trait `UnitExchange`,
+//! which calls them *handing over*, until each load matches its share.
 
 use smallvec::SmallVec;
 

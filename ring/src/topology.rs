@@ -7,6 +7,9 @@
 //! After a change of members, a topology has two layouts, `current` and `next`. Each partition whose replicas differ
 //! between them moves on its own, through the four [phases](Phase). A new replica, the *receiver*, copies the data from
 //! old replicas, its *sources*. Meanwhile a write needs a quorum of both sets of replicas, so that no read misses it.
+//!
+//! A *resize* changes the N of a bucket through the same phases. A `Replication` holds a bucket's N `before` and
+//! `after` it. A *recovery* makes a new topology without the voters, after they or their votes were lost.
 
 mod advance;
 mod changes;
@@ -146,6 +149,7 @@ pub struct Topology {
     places: Places,
     /// The recoveries that may have lost acknowledged writes.
     losses: Losses,
+    /// Whether the cluster keeps the API behaviour of release 0.4.0.
     compatibility: Compatibility,
 }
 
@@ -208,6 +212,7 @@ impl Topology {
             compatibility: Compatibility::Current,
         };
 
+        // The argument is the set of members that are down.
         topology.choose_voters(&BTreeSet::new());
         topology
     }
@@ -249,6 +254,8 @@ impl Topology {
     /// Whether operators recovered the cluster twice, on two sides of a network partition. Neither topology may then
     /// replace the other, because each side has acknowledged writes that the other lacks.
     pub fn contradicts(&self, other: &Self) -> bool {
+        // Recoveries are numbered, and an epoch includes the number of the last one. The same number with different ids
+        // means two recoveries that did not know of each other.
         self.epoch.recovery() == other.epoch.recovery() && self.recovery_id != other.recovery_id
     }
 
@@ -301,7 +308,7 @@ impl Topology {
         self.phases.get(usize::from(partition.0)).copied().unwrap_or(Phase::Old)
     }
 
-    /// The phase of a partition for the buckets with this N.
+    /// The phase of a partition for the buckets with this N. It differs from `phase` only for a partition in `ahead`.
     fn phase_for(&self, partition: PartitionId, n: Replication) -> Phase {
         let phase = self.phase(partition);
         if phase == Phase::Filled

@@ -5,6 +5,9 @@
 //!
 //! While a partition moves, it has two sets of replicas, the old and the new one. Reads use one set, and writes need
 //! both. [`View::placement`] returns these sets, and the methods after it answer common questions about them.
+//!
+//! The argument `n` of these methods is a bucket's N, or a `Replication`: its N before and after a *resize*, which
+//! changes N. A token is the hash of a key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -219,8 +222,8 @@ impl View {
         let placement = self.placement(token, n);
         let replicas = placement.read_set().iter().copied();
 
-        // While the new replicas copy the partition, they may already be past this key. A write to a replica that is
-        // about to leave would then not be copied, so only the replicas that stay qualify.
+        // In the phase `Filling`, the new replicas copy the partition, and may already be past this key. A write to a
+        // replica that is about to leave would then not be copied, so only the replicas that stay qualify.
         match placement.other_set() {
             Some(new_replicas) if placement.phase == Phase::Filling => {
                 replicas.filter(|replica| new_replicas.contains(replica)).collect()

@@ -5,13 +5,23 @@
 //! take over.
 //!
 //! A partition moves from its old replicas to its new ones in four [phases](Phase). Each new replica, a *receiver*,
-//! copies the data from old replicas, its *sources*. A receiver and its sources make up a [`Handover`].
+//! copies the data from old replicas, its *sources*. A receiver and its sources make up a [`Handover`], which is
+//! unrelated to the handover of a drained node.
 //!
 //! 1. `Old` becomes `Filling` when the receivers and sources are up, and the receivers have room for another copy.
 //! 2. `Filling` becomes `Filled` when every receiver has a complete copy.
 //! 3. `Filled` becomes `New` when every source has installed the topology in which the partition became `Filled`.
 //!
-//! A *resize*, which changes the N of a bucket, uses the same phases (`resize.rs`).
+//! Reads ask the old replicas up to `Filling`, and the new ones from `Filled` on. In both of these phases, writes need
+//! both sets. A partition's *fence*, `since`, is the epoch that last changed who serves it.
+//!
+//! A *resize*, which changes the N of a bucket, uses the same phases (`resize.rs`). A member is *normal* unless it is
+//! leaving or was declared lost. Such a member is *released*, which drops it from the topology, once it is no longer a
+//! replica.
+//!
+//! A handover's *essential* sources are usually all of them. The exception is a source in a *later* region, whose
+//! replica slots come after those of the receiver's region. The copy does not wait for it, because buckets with a small
+//! N have no replicas there.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -94,8 +104,10 @@ impl Topology {
     /// Computes the topology that the voters should decide on next. Returns `None` if these facts change nothing.
     ///
     /// The result depends only on this topology and the facts. Repeated with new facts, it ends in a topology without
-    /// moves whose layout has the invariants R1 to R8.
+    /// moves, whose layout is balanced and spread over the zones (R1 to R8).
     pub fn advance(&self, facts: &Facts) -> Option<Self> {
+        // When replica slots move to other regions, the voters follow only after the data. `should_voters_move` says
+        // whether that time has come.
         let is_at_rest = !self.is_changing() && !self.is_resize_due(facts) && !self.should_voters_move(&facts.down);
         if facts.changes.is_empty() && is_at_rest {
             return None;
@@ -106,8 +118,10 @@ impl Topology {
         new.apply_requested_changes(facts);
         let is_membership_changed = !new.has_same_membership(self);
         if is_membership_changed || new.n != self.n {
+            // Computes the layout `next`, to which the partitions move.
             new.plan_moves();
         }
+        // Cancels a resize if yet another N has been requested, and no read has asked its new replicas so far.
         new.withdraw_resize(facts);
 
         // Record the progress of the moves that are under way.
@@ -160,12 +174,16 @@ impl Topology {
     /// Carries out the requested changes that are allowed.
     fn apply_requested_changes(&mut self, facts: &Facts) {
         for change in departures_last(&facts.changes) {
+            // New replica slots wait while a region with slots, or a majority of the future voters, is down. A member
+            // is declared lost only while it is down.
             let is_possible_now = match change {
                 Change::Regions(places) => self.check_reach(places, &facts.down).is_ok(),
                 Change::Remove(id) | Change::Replace { lost: id, .. } => facts.down.contains(id),
                 _ => true,
             };
 
+            // No change may declare a majority of a partition's replicas lost. `[]` says that no earlier requests are
+            // waiting, because this loop has applied them.
             if is_possible_now && self.check_majorities([], change, &facts.factors_in_force).is_ok() {
                 // A refused change changes nothing.
                 _ = self.apply(change);
@@ -256,7 +274,8 @@ impl Topology {
                 continue;
             }
 
-            // Without a majority, requests fail until the move has ended, so a further receiver costs them nothing.
+            // If half or more of the replicas are lost, quorum requests fail until the move has ended. The usual limit
+            // spares writes a further node, which gains nothing then, so the higher limit applies.
             let is_urgent = facts.factors_in_force.iter().any(|n| self.lacks_majority(partition, *n));
 
             let handovers = self.essential_handovers(partition);

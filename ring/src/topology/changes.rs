@@ -5,6 +5,9 @@
 //! replica slots. `plan.rs` works out which partitions move as a result.
 //!
 //! To *give up* a member is to declare it lost, along with its data. A member that *leaves* passes its data on first.
+//!
+//! A member that is neither leaving nor lost is *normal*. `Places` holds the number of replica slots of each region,
+//! and is empty in a cluster without regions.
 
 use std::collections::BTreeSet;
 
@@ -218,6 +221,7 @@ impl Topology {
                 self.member(*id).is_none_or(|member| zone_within(&member.zone) == zone_within(zone))
             }
             Change::Regions(places) => self.places == *places,
+            // `layout_n_for` raises `n` as far as needed for the buckets whose N has been changed, or is changing.
             Change::Replicas(n) => self.n == self.layout_n_for(*n),
         }
     }
@@ -229,6 +233,8 @@ impl Topology {
             .members
             .iter()
             .find(|member| member.role != Role::Lost && member.name == new.name && member.id != new.id);
+        // A node without a region gets that of its namesake, or the cluster's only one. A region that is probably a
+        // mistake is refused: one other than the namesake's, or one that differs from a known region only in case.
         let new = self.with_implied_region(new, namesake);
         self.check_region_is_intended(&new, namesake)?;
 
@@ -261,6 +267,7 @@ impl Topology {
         self.edit_existing_members(&mut members, change)?;
 
         if let Change::Join(new) | Change::Replace { by: new, .. } = change {
+            // Either all members have a region, or none has.
             self.check_region(new)?;
             admit(&mut members, new)?;
         }
@@ -269,11 +276,14 @@ impl Topology {
         match change {
             Change::Regions(places) => self.check_slots_filled(&members, places)?,
             _ if !self.places.is_empty() => self.check_slots_filled(&members, &self.places)?,
+            // If the greatest N is being lowered, the lower N counts here. That change cannot end while a replica is
+            // dead, so the removal must not wait for it.
             Change::Remove(_) => self.check_member_count(&members, self.n_after_resize())?,
             _ => self.check_member_count(&members, self.n)?,
         }
 
         let layout_members = Vec::from_iter(members.iter().map(TopologyMember::to_layout_member));
+        // Checks that the zones, the weights and the number of members are in range.
         check_members(&layout_members)?;
         Ok(members)
     }
@@ -295,6 +305,7 @@ impl Topology {
                 member.zone = full_zone(member.region(), zone_within(zone));
                 self.check_region(member)?;
             }
+            // In a cluster without regions, this gives every member a region.
             Change::Regions(places) => self.assign_regions(members, places)?,
         }
         Ok(())

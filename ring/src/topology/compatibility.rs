@@ -2,6 +2,9 @@
 //!
 //! Release 0.5.0 changed two results of the API, and there are client programs that rely on either form. An upgrade
 //! must not break them, so the topology remembers which results the cluster gave before it was upgraded.
+//!
+//! Two cluster versions matter. Below `ABSENT_ETAGS` (10), a cluster always gives the results of 0.4.0. From
+//! `COMPATIBILITY` (11) on, the topology stores which results it gives.
 
 use serde::{Deserialize, Serialize};
 

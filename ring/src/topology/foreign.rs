@@ -6,6 +6,10 @@
 //! A bucket becomes foreign when the node gets a later slot, or when a *resize* lowers the bucket's N. The node's rows
 //! of that bucket miss deletes from then on, so they must be gone before the node is a replica of the bucket again. The
 //! partition transfers in `antientropy` use this file to find the rows to remove.
+//!
+//! A resize moves each partition from its old replicas to its new ones. In the phase `Filling`, the new replicas take
+//! writes and copy the data, while reads still ask the old ones (the *read set*). A `Replication` holds a bucket's N
+//! before and after the resize.
 
 use std::collections::BTreeMap;
 
@@ -25,6 +29,7 @@ impl ForeignBuckets {
     /// Whether a bucket is foreign. `first` is the N with which the bucket was created.
     pub fn contains(&self, bucket: &str, first: impl Into<FirstN>) -> bool {
         let first = first.into();
+        // A bucket that follows the default N, and has no entry of its own, uses the entry of the default.
         let n = first.resize_entry(bucket, &self.resized).unwrap_or(first.n());
         n.get() <= self.slot
     }
@@ -64,6 +69,7 @@ impl Topology {
             return false;
         }
 
+        // Tries each N that a bucket can have, and each change of N that is under way in this partition.
         self.possible_replications(partition).any(|n| {
             let placement = self.placement(partition, n);
             placement.takes_writes(node) && !placement.read_set().contains(&node)

@@ -7,6 +7,8 @@
 //! 3. They continue from there, and decide on new topologies without n4.
 //!
 //! A node that was removed is among the former members. A forgotten one is not.
+//!
+//! Former members are recorded from cluster version 8 on, which the code calls `FORMER_MEMBERS`.
 
 use super::Topology;
 use crate::ClusterVersion;

@@ -13,6 +13,8 @@
 //! 3. Once `eu` has installed that topology, the partition *goes ahead* to `New` for the small buckets. The others stay
 //!    `Filled` until `us` has installed it too. Otherwise `us` and the lost member, if it is still running, could
 //!    answer a read that misses a write to the new replicas.
+//!
+//! A `Handover` is a receiver together with its sources. It is unrelated to the handover of a drained node.
 
 use std::collections::BTreeSet;
 
@@ -33,6 +35,8 @@ pub struct LaterSources {
 impl Topology {
     /// The sources without which a receiver can begin to serve. `None` if it needs all.
     pub fn later_sources(&self, partition: PartitionId, handover: &Handover) -> Option<LaterSources> {
+        // The receiver needs all sources below cluster version 9 (`ABSENT_REGIONS`), while a bucket's N is changing,
+        // and if the move adds or removes a slot or puts one into another region.
         if self.version < ClusterVersion::ABSENT_REGIONS || self.is_resizing() || self.changes_regions(partition) {
             return None;
         }

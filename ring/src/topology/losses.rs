@@ -6,6 +6,8 @@
 //! accepted the loss.
 //!
 //! Recoveries are numbered from 1. The record has one entry for each N, because the majority depends on a bucket's N.
+//!
+//! Losses are recorded from cluster version 9 on, which the code calls `LOSSES`.
 
 use super::{Role, Topology};
 use crate::ClusterVersion;
@@ -57,6 +59,7 @@ impl Topology {
         2 * lost > total
     }
 
+    /// Counts among the replicas that reads ask, in a bucket with this N.
     fn lost_replicas(&self, partition: PartitionId, n: ReplicationFactor) -> LostReplicas {
         let replicas = self.placement(partition, n).read_set();
         let lost = replicas.iter().filter(|replica| self.has_role(**replica, Role::Lost)).count();

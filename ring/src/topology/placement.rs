@@ -12,7 +12,11 @@
 //! | `Filled` | new | old, and new |
 //! | `New` | new | new |
 //!
-//! A *resize*, which changes the N of a bucket, is such a move too.
+//! A *resize*, which changes the N of a bucket, is such a move too. A `Replication` holds the N `before` and `after`
+//! it.
+//!
+//! The second job of this file is to say who copies from whom in `Filling`. Each new replica, a *receiver*, copies from
+//! one or more old replicas, its *sources*. Together they make up a `Handover`.
 
 use std::fmt;
 
@@ -87,6 +91,7 @@ impl Topology {
     /// replicas, and the receiver may replace another node in each part.
     pub fn handovers(&self, partition: PartitionId) -> Vec<Handover> {
         let mut merged: Vec<Handover> = Vec::new();
+        // Each N that a bucket can have, and each change of N that is under way in this partition.
         for n in self.possible_replications(partition) {
             for handover in self.placement(partition, n).sources_and_receivers() {
                 match merged.iter_mut().find(|known| known.receiver == handover.receiver) {
@@ -121,6 +126,7 @@ impl<'a> Placement<'a> {
         }
 
         let read_set = self.read_set();
+        // `without(a, b)` is the nodes of `a` that are not in `b`.
         let has_same_nodes = other.len() == read_set.len() && without(other, read_set).is_empty();
         if has_same_nodes { None } else { Some(other) }
     }
@@ -222,8 +228,8 @@ impl<'a> Placement<'a> {
             is_one_for_one = is_one_for_one || !self.is_resized();
         }
 
-        // The voters wait for each receiver, so all releases in the cluster must name the same ones. The second rule is
-        // that of release 0.1.0.
+        // The voters wait for each receiver, so all releases in the cluster must name the same ones. Below the cluster
+        // version `UPGRADES`, a member may run release 0.1.0, so the `else` branch has the rule of that release.
         let do_all_receive = if self.topology.cluster_version() >= ClusterVersion::UPGRADES {
             shrinks
         } else {

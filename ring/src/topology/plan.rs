@@ -3,8 +3,13 @@
 //! [`Topology::plan_moves`] computes the next layout, and is called whenever the voters carry out such a change.
 //! [`Topology::plan`] and [`Topology::goal_after`] do the same on a copy, to preview a change.
 //!
-//! A partition moves from its replicas in the layout `current` to those in `next`, through four [phases](Phase). Reads
-//! switch to the new replicas in `Filled`. The hard case is a change that arrives while partitions are still moving.
+//! A partition moves from its replicas in the layout `current` to those in `next`, through four [phases](Phase): `Old`,
+//! `Filling` (the new replicas copy the data), `Filled` (reads have switched to them, but writes still need both sets)
+//! and `New`. The *goal* is `next` or, if nothing moves, `current`. The hard case is a change that arrives while
+//! partitions are still moving.
+//!
+//! A *resize*, which changes the N of a bucket, takes every partition through the phases too. `resizes.pending` has the
+//! partitions that have yet to finish it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -71,6 +76,7 @@ impl Topology {
             for &n in factors {
                 let old = first_n(all_old, n);
                 let new = first_n(all_new, n);
+                // `without(a, b)` is the nodes of `a` that are not in `b`.
                 received.extend(without(new, old).into_iter().map(|node| (node, partition)));
                 given.extend(without(old, new).into_iter().map(|node| (node, partition)));
             }
@@ -132,8 +138,10 @@ impl Topology {
         Arc::new(self.current.mixed(next, self.all_layout_members(), has_switched))
     }
 
-    /// The successor of `layout` for the members that stay, or `layout` itself if nothing changes.
+    /// The successor of `layout` for the members that stay, or `layout` itself if nothing changes. A *successor* is a
+    /// balanced layout that differs little from its predecessor.
     fn successor_of(&self, layout: &Arc<Layout>) -> Arc<Layout> {
+        // Layouts have epochs of their own, apart from the topology's.
         let latest_epoch = layout.epoch().max(self.goal().epoch()).max(self.current.epoch());
         let members = self.normal_layout_members();
         let successor = layout.successor_with(latest_epoch.next_layout(), members, self.n, &self.places);
@@ -148,6 +156,7 @@ impl Topology {
             return planned;
         }
 
+        // `mixed` takes a partition's replicas from `previous_goal` if `is_filled`, and otherwise from `planned`.
         Arc::new(planned.mixed(previous_goal, self.all_layout_members(), is_filled))
     }
 

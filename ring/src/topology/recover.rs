@@ -6,6 +6,10 @@
 //! Recoveries are numbered, and the number is in the upper bits of the [`Epoch`]. So a recovered topology replaces
 //! whatever the old voters may still decide. A recovery also raises the fence of every partition to the new epoch, so
 //! the survivors refuse all requests that were planned before it.
+//!
+//! A recovery may find partitions in the middle of a move from old replicas to new ones. In the phase `Old`, only the
+//! old replicas serve a partition. In `Filled`, the new ones have copied it and answer the reads, but writes still need
+//! both sets.
 
 use std::collections::BTreeSet;
 
@@ -42,6 +46,7 @@ impl Topology {
         by: &str,
     ) -> Result<Recovery, ChangeRefused> {
         let mut new = self.clone();
+        // Each survivor must be a member that was not declared lost before.
         for survivor in survivors {
             find_unless_lost(&mut new.members, *survivor)?;
         }
@@ -55,6 +60,8 @@ impl Topology {
         }
         new.recovery_id = recovery_id;
         new.requested_by = by.into();
+        // Regions without a survivor lose their replica slots. The voters are chosen anew, with no member counted as
+        // down.
         new.drop_lost_regions();
         new.choose_voters(&BTreeSet::new());
 
@@ -63,6 +70,7 @@ impl Topology {
         let lost = new.partitions_without_survivor(survivors);
         new.record_losses(epoch.recovery());
 
+        // Plan the moves that replace the lost members, drop those that are no longer replicas, and raise all fences.
         new.plan_moves();
         new.release_members(|_| true);
         new.since.fill(epoch);
@@ -92,7 +100,8 @@ impl Topology {
     /// fences. Otherwise a delayed read of the new replicas could miss a write that goes only to the old ones.
     fn revert_moves_that_lose_copies(&mut self) {
         for partition in self.partitions() {
-            // If a partition is ahead, buckets with a small N have already stopped writing to the old replicas.
+            // A partition is *ahead* if its move waits only for an unreachable region. Buckets with a small N, which
+            // have no replicas there, have then already stopped writing to the old replicas.
             let old_have_all_writes = self.phase(partition) == Phase::Filled && !self.ahead.contains_key(&partition);
 
             let (old, new) = self.old_and_new_replicas(partition);

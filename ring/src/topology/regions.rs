@@ -6,6 +6,10 @@
 //!
 //! A cluster without regions gets them through its first [`Change::Regions`]. From then on, no member changes its
 //! region.
+//!
+//! The file also has queries about regions, a proposal of slots that gives every region a copy of each key, and the
+//! removal of lost regions in a *recovery* (`rondo recover`). Regions need cluster version 8, which the code calls
+//! `REGIONS`. The version also limits the total of slots (`version.replicas_max()`): seven, or nine from version 9 on.
 
 use std::collections::BTreeSet;
 

@@ -6,10 +6,16 @@
 //!
 //! 1. It begins the resize, for all buckets whose requested N differs from the one in force.
 //! 2. Every partition moves through the same four [phases](Phase) as after a change of members. The old replicas are
-//!    the first nodes of its list by the old N, and the new replicas are the first nodes by the new N.
+//!    the first nodes of its list by the old N, and the new replicas are the first nodes by the new N. Reads switch to
+//!    the new replicas in the third phase, `Filled`.
 //! 3. If an N was lowered, the former replicas *shed* (remove) their rows of the bucket. Then the resize ends.
 //!
 //! The default N is resized in the same way, and takes along the buckets that were created with it.
+//!
+//! `Facts` is what members have reported to the voter that computes the next topology. Its `factors` has, for each
+//! bucket that may need a resize, the N with which it was created (`before`) and the requested N (`after`). Its `shed`
+//! has, for each member, the resize for which it has removed its rows. The topology's own `n` is the N of the layout,
+//! which must be enough for every bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -173,6 +179,7 @@ impl Topology {
     /// The resize entry that a bucket needs, or `None` if it needs no new one. `requested` has the N with which the
     /// bucket was created, and the N that it is to have.
     fn new_resize_entry(&self, bucket: &str, requested: Replication, facts: &Facts) -> Option<Replication> {
+        // A bucket that began with the default N is in `facts.factors` only once it has been given an N of its own.
         let leaves_default = facts.began_with_default.contains(bucket) && self.resized(bucket).is_none();
         let first = if leaves_default { FirstN::Default(requested.before) } else { FirstN::Own(requested.before) };
         let n_in_force = self.replication(bucket, first).after;

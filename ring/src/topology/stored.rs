@@ -5,6 +5,11 @@
 //!
 //! Earlier releases must still be able to read the binary form. The newer fields therefore appear [only in
 //! JSON](only_in_json). A binary message carries them at its end, and its decoder sets them afterwards.
+//!
+//! The checks use these terms. While partitions move, a topology has two layouts, `current` and `next` (the *goal*),
+//! and each partition has a *phase*, from `Old` (not begun) to `New` (done). `since` holds each partition's *fence*:
+//! the epoch that last changed who serves it. An epoch consists of the number of the last recovery and a *version*,
+//! which counts decisions from 1. A *resize* is a change of a bucket's N, and `places` are the regions' replica slots.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -274,6 +279,7 @@ impl Topology {
             return Err(TopologyError::Phase(partition.0));
         }
 
+        // The replicas that requests use in the present phase: the old ones, the new ones, or both.
         for replica in self.replicas_in_force(partition) {
             if self.member(replica).is_none() {
                 return Err(TopologyError::Replica { partition: partition.0, replica });

@@ -10,6 +10,9 @@
 //! 1. The slots move from `eu` to `us`, and so do the voters.
 //! 2. While partitions are copied, their writes need replicas in both regions. Then the link fails.
 //! 3. The voters in `us` cannot tell the old replicas in `eu` to continue alone, so neither region accepts writes.
+//!
+//! `places` holds the regions' replica slots, and is empty in a cluster without regions. `FAULT_TOLERANT` is 3: the
+//! fewest voters or regions that keep a majority after one of them fails.
 
 use std::collections::BTreeSet;
 
@@ -37,6 +40,8 @@ impl Topology {
         let in_voter_regions = Vec::from_iter(
             self.members.iter().filter(|member| member.is_normal() && voter_regions.contains(&member.region())),
         );
+        // Enough means as many members as there are voters now, but three suffice. At bootstrap there are no voters,
+        // and so no regions to stay in.
         let can_stay = in_voter_regions.len() >= self.voters.len().clamp(1, FAULT_TOLERANT);
 
         self.voters = if can_stay && !self.may_voters_move(down) {
@@ -65,6 +70,7 @@ impl Topology {
 
     /// Whether no data is moving between regions, and the final voters could take over.
     fn may_voters_move(&self, down: &BTreeSet<NodeId>) -> bool {
+        // `next` is the layout to which partitions are moving, if any are.
         let is_data_moving = self.next.is_some() && self.partitions().any(|partition| self.changes_regions(partition));
         !is_data_moving && self.are_final_voters_up(down)
     }
@@ -93,6 +99,7 @@ impl Topology {
         // Three voters in three regions survive the loss of any region. Five do not if most of them are in one region.
         let has_one_region_majority = chosen.iter().any(|voter| count_in_region_of(voter, &chosen) > chosen.len() / 2);
         if self.can_survive_loss_of_region() && has_one_region_majority {
+            // The members were picked from the regions in turn, so the first three are spread as widely as possible.
             chosen.truncate(FAULT_TOLERANT);
         }
 

@@ -16,6 +16,19 @@
 //!
 //! At the next start, `recovery` reads the batches that are not in tables back from the log.
 //!
+//! # Terms
+//! - A *batch* is a list of writes that are applied together. It gets a *sequence number*, and is *published* once
+//!   readers can see it. Its callback, `done`, receives the result.
+//! - A *keyspace* is one of four separate maps: objects, names, hints and metadata.
+//! - The *catalogue* is the engine's record of its memtables and tables, which `now()` returns. It is not the
+//!   cluster's.
+//! - The *generation* counts write failures. A batch that was built before the last failure is rejected.
+//! - The *reserve* is free disk space that new values should leave, so that deletes can still be written.
+//! - The *replay* lists the objects that a start has read back from the log, so that the store can update its Merkle
+//!   trees.
+//! - The *scrub* reads all tables to find damage. The store *gives up* damage to let the engine drop those rows.
+//! - An *erasure* rewrites files until they no longer contain replaced or removed rows.
+//!
 //! # When a file call fails
 //! These rules protect acknowledged data:
 //! - A file is created under a unique name, and written once under that name. Only the file of a log segment is reused,
@@ -124,6 +137,7 @@ impl DiskEngine {
         std::fs::create_dir_all(dir).map_err(|error| unopenable(dir, &error))?;
 
         let volume_bytes = space::of_file_system(dir).map_or(u64::MAX, |space| space.total_bytes);
+        // On a small volume, this lowers the sizes of memtables and tables.
         let options = options.fitted_to(volume_bytes);
 
         check_format(dir)?;
@@ -131,6 +145,7 @@ impl DiskEngine {
 
         // The tables have the batches up to `flushed`. The later ones go from the log back into the memtables.
         let memtables = Arc::clone(catalogue.now().active());
+        // The `&[]` says that no scan is running, so no older version of a row need be kept.
         let insert = |sequence, write| memtables.insert(sequence, write, &[]);
         let recovered = recovery::recover(&log_dir(dir), flushed, insert)?;
         if recovered.is_damaged {
@@ -144,6 +159,7 @@ impl DiskEngine {
 
         let core = Arc::new(Core::new(options, catalogue, log.shared(), published, summarize));
         core.measure_space();
+        // Notes whether the recovered memtables are larger than the free space.
         core.space.check_overdraft();
 
         Self::start(core, log, syncer_wakeups, replay).map_err(|error| unopenable(dir, &error))
@@ -317,6 +333,8 @@ impl Engine for DiskEngine {
         done: BatchCallback,
     ) -> Result<(), EngineError> {
         let bytes = super::check_batch(&batch)?;
+        // The claim is the disk space to set aside. `Upkeep` may use the reserve, whereas `Values` must leave most of
+        // it.
         let claim = Claim::new(&batch, bytes, Purpose::Upkeep);
         self.enqueue(QueuedBatch { batch, generation, durability, is_copy: false, bytes, claim, done })
     }
@@ -366,6 +384,7 @@ impl Engine for DiskEngine {
         let mut erasure = match in_progress.take() {
             Some(erasure) => erasure,
             None => {
+                // The writer begins to flush all batches so far, and stops reusing the log files that have them.
                 let log_cut = self.ask_writer(Command::CutLog)?;
                 Erasure::new(&self.core, log_cut)?
             }

@@ -7,6 +7,10 @@
 //!
 //! Each thread sleeps until it is signalled, or for at most a second. Work that fails loses no data, and is tried
 //! again when the thread next wakes. An erasure (`erasure.rs`) also rewrites tables, but on its caller's thread.
+//!
+//! A *keyspace* is one of the engine's four separate maps, and a *set* of memtables has one for each. The *active* set
+//! takes new rows, and full sets are *waiting* for the flush. `core.catalogue` is the engine's record of its memtables
+//! and tables, which `now()` returns. `core.signal.request()` wakes the background threads.
 
 mod erasure;
 mod garbage;
@@ -33,6 +37,7 @@ use crate::{EngineError, Keyspace};
 
 /// The body of the flush thread. Returns when the engine stops.
 pub(super) fn flush_loop(core: &Core) {
+    // Predicts how many bytes the log will write soon.
     let mut demand = Demand::new(Instant::now());
     let mut requests_seen = 0;
 
@@ -45,6 +50,8 @@ pub(super) fn flush_loop(core: &Core) {
         if !core.catalogue.now().waiting().is_empty() {
             attempt_flush(core);
         }
+        // If the store has accepted the loss of a damaged part of the log, this records it in the manifest, the file
+        // that lists all tables.
         if let Err(error) = core.catalogue.note_given_up() {
             tracing::warn!(%error, "the manifest could not be written; the engine will retry");
         }
@@ -58,7 +65,7 @@ pub(super) fn flush_loop(core: &Core) {
 
 /// Flushes the waiting memtables, and tells the other threads how that has ended.
 fn attempt_flush(core: &Core) {
-    // The reclaimer must know which table ids the running flush may use.
+    // The reclaimer must know which table ids the running flush may use. `u64::MAX` means that no flush runs.
     core.flushing_from.store(core.catalogue.next_id(), Ordering::SeqCst);
     let is_flushed = attempt(core, BackgroundWork::Flush, || flush(core));
     core.flushing_from.store(u64::MAX, Ordering::SeqCst);
@@ -67,6 +74,7 @@ fn attempt_flush(core: &Core) {
         core.counters.flushes.fetch_add(1, Ordering::Relaxed);
         core.signal.request();
     } else if would_fit_with_later_writes(core) {
+        // Asks the writer to add the active memtables to the waiting ones.
         core.wants_smaller_flush.store(true, Ordering::Relaxed);
     }
 }
@@ -96,6 +104,7 @@ fn flushed_bytes(sets: &[Arc<Memtables>]) -> u64 {
 
 /// Returns the newest row of each key in these memtables, which must be ordered newest first.
 fn newest_rows(sets: &[Arc<Memtables>], keyspace: Keyspace) -> MergeIterator<'_> {
+    // The arguments select all keys, and the latest version of each.
     let sources = sets.iter().map(|memtables| memtables.of(keyspace).source(&[], None, u64::MAX));
     MergeIterator::new(sources)
 }
@@ -108,11 +117,12 @@ fn release_log(core: &Core, demand: &mut Demand) {
 
     let logged_bytes = core.log.bytes_total.load(Ordering::Relaxed);
     let demand_bytes = demand.update(logged_bytes, Instant::now());
+    // `ample` is the free space that can be used without coming near the reserve that is kept for deletes.
     let bytes_max = core.options.log_bytes_max.min(core.measure_space().ample());
     core.log.trim_spares(demand_bytes, bytes_max);
 }
 
-/// Writes the waiting memtables to one table for each keyspace, and their large values to value tables.
+/// Writes the waiting memtables to one table for each keyspace. Large values go to separate *value tables*.
 fn flush(core: &Core) -> Result<(), EngineError> {
     let waiting = core.catalogue.now().waiting().to_vec();
 

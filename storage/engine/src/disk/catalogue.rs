@@ -11,6 +11,10 @@
 //! 4. The table files that only the earlier manifests named are removed.
 //!
 //! So every manifest that may survive a crash still has all of its files.
+//!
+//! Writes arrive in numbered *batches*. The arrays of four have an entry for each *keyspace*, one of the engine's
+//! separate maps. The catalogue also reports *damage*: key ranges that cannot be read. The store *gives up* damage when
+//! it has recorded the loss, and so allows the engine to drop those rows.
 
 mod opening;
 
@@ -45,6 +49,7 @@ const READERS_WAIT_MAX: Duration = Duration::from_millis(50);
 
 pub(super) struct Catalogue {
     dir: PathBuf,
+    /// What all tables share, such as the block cache and the record of damage.
     pub(super) shared: Arc<TablesShared>,
     /// The id of the next new table.
     next_id: AtomicU64,

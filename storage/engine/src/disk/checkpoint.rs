@@ -5,6 +5,10 @@
 //!
 //! The writer calls [`link`] on its own thread, right after it has closed the current log segment. So all batches are
 //! in tables or closed segments, and no batch is written meanwhile.
+//!
+//! A *segment* is a file of the commit log. The *manifest* is the file that lists all tables, and the engine's
+//! *catalogue* maintains it. `Catalogue::link_into` links the tables and writes the copy's manifest; this file adds the
+//! segments.
 
 use std::fs;
 use std::io;

@@ -5,6 +5,10 @@
 //!
 //! A key may have rows in several places, and the newest row counts. So a lookup searches the memtables from the newest
 //! to the oldest, and then the tables.
+//!
+//! A *keyspace* is one of the engine's four separate maps. Writes arrive in *batches*, each with a *sequence number*,
+//! and a batch is *published* once all of it may be read. `IoMode` says whether a read may wait for the disk, or must
+//! fail if a block is not cached.
 
 mod prefetch;
 
@@ -70,7 +74,8 @@ impl Contents {
         self.memtables.iter().find_map(|memtables| memtables.of(keyspace).get(key))
     }
 
-    /// Loads the rows of these objects into the page cache, unless they are in a memtable.
+    /// Loads the rows of these objects into the page cache, unless they are in a memtable. `needs_value` decides from
+    /// the summary of a large value whether that value is loaded too.
     pub(super) fn prefetch(&self, keys: &[Bytes], needs_value: NeedsValue) {
         let is_in_tables = |key: &&[u8]| self.get_from_memtables(Keyspace::Objects, key).is_none();
         let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).filter(is_in_tables).collect();
@@ -91,12 +96,14 @@ impl Contents {
 
     fn get_from_tables(&self, keyspace: Keyspace, key: &[u8], mode: IoMode) -> Result<Option<Bytes>, ReadError> {
         match self.tables[keyspace as usize].get(key, mode)? {
+            // If the row has only a reference, this reads the large value from its value table.
             Some(row) => self.values.read(row, mode),
             None => Ok(None),
         }
     }
 
     /// Returns the approximate length of an object's value, or 0 if it has none. Returns `None` if a read fails.
+    /// `size_in` finds the length of a large value in the short summary that is stored with its reference.
     pub(super) fn size(&self, key: &[u8], size_in: SizeInSummary, mode: IoMode) -> Option<usize> {
         if let Some(version) = self.get_from_memtables(Keyspace::Objects, key) {
             return Some(version.value.map_or(0, |value| value.len()));

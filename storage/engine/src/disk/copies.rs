@@ -2,8 +2,9 @@
 //!
 //! A *copy* is a batch of rows that arrives in bulk from another node, such as in a partition transfer. It needs no
 //! durability of its own, so it can go straight to the memtables, and is then on disk only after a flush. But a crash
-//! may lose only the last batches (E7), so the next ordinary write has to wait for that flush. The log is therefore
-//! bypassed only by a long run of copies, and only while no client writes.
+//! may lose only the last batches (E7): if a later write survives, the copies before it must survive too. So the next
+//! ordinary write has to wait for that flush. The log is therefore bypassed only by a long run of copies, and only
+//! while no client writes.
 
 use std::time::{Duration, Instant};
 

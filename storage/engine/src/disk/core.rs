@@ -6,6 +6,8 @@
 //! Each batch has a sequence number. The writer first inserts a batch into the memtables, and then *publishes* it by
 //! raising [`Core::published`] to that number. Readers return only published rows, so they never see part of a batch
 //! (E3).
+//!
+//! A *batch* is a list of writes that are applied together, and a *keyspace* is one of the engine's four separate maps.
 
 mod scan;
 mod threads;
@@ -73,7 +75,8 @@ pub(super) struct Core {
     pub(super) entering: AtomicU64,
     /// True if the last write failed.
     pub(super) failing: AtomicBool,
-    /// True if the log syncer thread has been told of writes that are not on disk yet.
+    /// True if the log syncer, the thread that syncs the log at intervals, has been told of writes that are not on disk
+    /// yet.
     pub(super) syncer_has_work: AtomicBool,
     /// Key ranges in which every row is removed, so that scans can skip them. Lock this before `snapshots`.
     pub(super) gaps: Mutex<Gaps>,
@@ -84,18 +87,21 @@ pub(super) struct Core {
     /// Set to ask for a flush, for example because it would free space. The log syncer passes the request to the
     /// writer.
     pub(super) wants_flush: AtomicBool,
-    /// Like `wants_flush`, but asks for [`Command::ShrinkFlush`](super::writer::Command::ShrinkFlush).
+    /// Like `wants_flush`, but asks for [`Command::ShrinkFlush`](super::writer::Command::ShrinkFlush): a flush that
+    /// does not fit on the disk then includes the active memtables, whose deletes make it smaller.
     pub(super) wants_smaller_flush: AtomicBool,
     /// The tables that the running flush writes have this id or a higher one. `u64::MAX` if no flush is running.
     pub(super) flushing_from: AtomicU64,
     /// One lock for each keyspace. A thread holds it while it replaces tables of that keyspace.
     pub(super) rewriting: [Mutex<()>; 4],
-    /// Tells merges what they must drop for a running [erasure](crate::Engine::erase).
+    /// Tells merges what they must drop for a running [erasure](crate::Engine::erase), which rids all files of replaced
+    /// and removed rows.
     pub(super) erasing: Erasing,
     /// True if large values are written to tables of their own.
     pub(super) keeps_values_apart: AtomicBool,
     /// Makes the summary that stays with the key of such a value.
     pub(super) summarize: Mutex<Summarize>,
+    /// Is told when a flush has written its tables, just before they come into use.
     pub(super) observer: OnceLock<Arc<dyn FlushObserver>>,
 }
 

@@ -8,6 +8,9 @@
 //! 4. A compaction rewrites the table without the damaged rows, and the other replicas supply them again.
 //!
 //! An I/O error is not damage, unless it lasts for minutes ([`FailedReads`]).
+//!
+//! Damage is recorded for one *keyspace*, which is one of the engine's four separate maps. A `Damage` is a range of its
+//! keys, from `first` to `last` inclusive. Without `last`, the range has no upper end.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

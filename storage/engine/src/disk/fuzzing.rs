@@ -9,7 +9,8 @@ use super::segment::Header;
 pub use super::table::fuzzing::{build_block, filter, read_block};
 use crate::{Batch, EngineError, Write};
 
-/// Encodes a segment of the commit log. Each batch comes with its number, and gets a record of its own.
+/// Encodes a segment (one file) of the commit log. Each batch of writes comes with its number, and gets a record of its
+/// own. `salt` seeds the checksums.
 pub fn log_segment(id: u64, salt: u64, batches: &[(u64, Batch)]) -> Vec<u8> {
     let mut segment = Header { id, salt }.encode();
 
@@ -31,6 +32,7 @@ pub fn log_segment(id: u64, salt: u64, batches: &[(u64, Batch)]) -> Vec<u8> {
 pub fn replay_log(segment: &[u8], id: u64) -> Result<Vec<(u64, Write)>, EngineError> {
     let mut writes = Vec::new();
     let mut apply = |number, write| writes.push((number, write));
+    // The 0 asks for all batches. The closure says of every missing batch that it had been on disk.
     SegmentReader::new(Path::new("segment"), segment, id).replay(0, &mut |_| Ok(true), &mut apply)?;
     Ok(writes)
 }

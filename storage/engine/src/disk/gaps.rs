@@ -12,6 +12,9 @@
 //! 3. The scan reports the gap from `a` to `z`, and later scans would miss `m`.
 //!
 //! The writer therefore remembers the keys that are set while scans run, and each scan splits its new gaps at them.
+//!
+//! `Names` is the engine's map of key names and index entries, which listings scan. A gap here is unrelated to the gap
+//! event of a watch.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -188,6 +191,7 @@ impl Drop for GapFinder<'_> {
         self.end_run();
 
         let mut gaps = self.gaps.lock();
+        // The keys are taken out so that they can be read while `gaps` is changed.
         let recent = std::mem::take(&mut gaps.recent);
         let set_during_scan = (gaps.recent_total - self.recent_total_at_start) as usize;
 

@@ -6,6 +6,9 @@
 //!
 //! This file has the lookups, and the changes that flushes and merges make. A [`Merge`] (`merge.rs`) describes tables
 //! that are to be compacted, and `planning.rs` and `tiers.rs` choose the next one. None of them writes a file.
+//!
+//! A *keyspace* is one of the engine's four separate maps. A *run* is a list of tables in key order that do not
+//! overlap, and a `Source` is an iterator over rows in key order.
 
 mod merge;
 mod planning;

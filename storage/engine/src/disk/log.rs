@@ -11,6 +11,9 @@
 //!
 //! After a failed sync, it is unknown what is on disk: the kernel reports the failure once and then treats the pages as
 //! written. So the process ends, and the next start reads the log ([`recovery`](super::recovery)).
+//!
+//! A *batch* is a list of writes that are applied together. Batches have consecutive *sequence numbers*. Bulk copies
+//! from other nodes may bypass the log, which then *skips* their numbers once they are in tables.
 
 pub(super) mod syncer;
 #[cfg(test)]

@@ -23,7 +23,7 @@ use crate::EngineError;
 const MAGIC: [u8; 8] = *b"RONDOMAN";
 /// The format in which a list of value tables follows the other tables.
 const VERSION: u32 = 3;
-/// The format of an engine that has never written a value table. Release f0c303f reads it.
+/// The format of an engine that has never written a value table. Releases without value tables can read it.
 const VERSION_WITHOUT_VALUES: u32 = 2;
 
 // The header begins with the magic. These are the offsets of its other fields.
@@ -40,12 +40,13 @@ const PREFIX: &str = "manifest-";
 pub(super) struct Manifest {
     /// All tables have lower ids.
     pub(super) next_id: u64,
-    /// All batches up to this number are in tables.
+    /// All batches of writes up to this sequence number are in tables. Only later ones are needed from the commit log.
     pub(super) flushed: u64,
     /// True if the commit log lacked batches that were on disk, and the store has not yet accepted their loss with
     /// [`Engine::give_up`](crate::Engine::give_up).
     pub(super) log_is_damaged: bool,
-    /// The tables by keyspace and level, in the order of [`Levels`](super::levels::Levels).
+    /// The tables by keyspace (one of the engine's four separate maps) and level, in the order of
+    /// [`Levels`](super::levels::Levels).
     pub(super) tables: [[Vec<TableInfo>; LEVELS]; 4],
     /// The value tables, which hold large values. They are encoded separately, because only format 3 has them.
     #[serde(skip)]

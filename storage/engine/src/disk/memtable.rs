@@ -11,6 +11,9 @@
 //! A memtable is divided into *parts* by the first bits of the keys. Each part has its own lock, which is held for one
 //! row or a few. Keys of objects begin with their token, so they are spread evenly over the parts, and a part fits into
 //! the processor's cache.
+//!
+//! A *batch* is a list of writes that are applied together, and is *published* once readers may see it. A *keyspace* is
+//! one of the engine's four separate maps, and has a memtable of its own.
 
 mod key;
 
@@ -97,6 +100,7 @@ impl Memtable {
         let mut added_bytes = version.bytes();
         let key = MemKey::new(key);
 
+        // A key's `head` is its first eight bytes as a number.
         let mut part = self.parts[self.part_of(key.head)].write();
         let obsolete = match part.entry(key) {
             Entry::Occupied(mut row) => row.get_mut().replace(version, snapshots),

@@ -9,6 +9,9 @@
 //! batch  = number of writes (u32), write...
 //! write  = keyspace (u8), kind (u8), key length (u16), value length (u32), key, value
 //! ```
+//!
+//! A *batch* is a list of writes that are applied together. A write sets or removes (its *kind*) one key in a
+//! *keyspace*, which is one of the engine's four separate maps.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;

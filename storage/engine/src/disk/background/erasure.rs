@@ -13,6 +13,11 @@
 //!
 //! Merges go on meanwhile, and could carry a hidden row into a new table of which the round does not know. So a merge
 //! that takes any table from before the round drops all that the round would drop ([`Erasing::covers`]).
+//!
+//! A *keyspace* is one of the engine's four separate maps. Large values of objects are in separate *value tables*,
+//! where a value is *dead* once the newest row of its key no longer refers to it. Table ids grow with time, so an id
+//! limit separates the tables from before a round from later ones. The lock `core.rewriting` of a keyspace is held by
+//! any thread that replaces its tables.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -118,7 +123,8 @@ impl Erasure {
     }
 
     fn advance(&mut self, core: &Core, mut allowed_bytes: u64) -> Result<u64, ErasureError> {
-        // Until the flush, the tables do not show which of their rows are replaced.
+        // Until the flush, the tables do not show which of their rows are replaced. `released` is the number of the
+        // last batch that is in tables.
         let is_flushed = || core.catalogue.released.load(Ordering::Acquire) >= self.cut.last_batch;
         if !wait_until(core, is_flushed)? {
             return match core.signal.failure() {
@@ -250,6 +256,7 @@ fn erase_from(core: &Core, keyspace: Keyspace, id: u64) -> Result<(), ErasureErr
     let value_table = core.catalogue.now().values.tables.iter().find(|values| values.table.info.id == id).cloned();
 
     if let Some(table) = level_table {
+        // A `thorough` merge also reads the other tables in its key range, so that it can drop every needless row.
         let merge = levels.thorough(levels.rewrite_of(&table));
         if !merges::drops_rows(&merge, &table).map_err(EngineError::from)? {
             return Ok(());
@@ -274,8 +281,8 @@ fn erase_from(core: &Core, keyspace: Keyspace, id: u64) -> Result<(), ErasureErr
     Ok(())
 }
 
-/// Carries out a rewrite that needs this many bytes, unless it would use the reserve and so make the node refuse
-/// writes.
+/// Carries out a rewrite that needs this many bytes, unless it would use the *reserve*, the free space that is kept for
+/// deletes, and so make the node refuse writes.
 fn rewrite_if_room(
     core: &Core,
     keyspace: Keyspace,
@@ -283,6 +290,7 @@ fn rewrite_if_room(
     rewrite: impl FnOnce() -> Result<(), EngineError>,
 ) -> Result<(), ErasureError> {
     let room = core.measure_space();
+    // `spare` is the space that stays free once all accepted batches are written.
     let missing_bytes = room.reserve.saturating_add(bytes).saturating_sub(room.spare);
     if missing_bytes > 0 {
         return Err(ErasureError::NoRoom(missing_bytes));

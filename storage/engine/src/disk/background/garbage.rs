@@ -38,6 +38,7 @@ impl<'a> Candidate<'a> {
     pub(super) fn garbage_share(self, levels: &Levels, samples: u64) -> Result<f64, ReadError> {
         match self {
             Self::Values(values) => {
+                // A value is live if the newest row of its key still refers to it.
                 let is_dead = |key: &[u8]| Ok(!is_live(key, values, levels)?);
                 sampled_share(&values.table, samples, levels, is_dead)
             }
@@ -62,6 +63,7 @@ fn sampled_share(
     levels: &Levels,
     is_garbage: impl Fn(&[u8]) -> Result<bool, ReadError>,
 ) -> Result<f64, ReadError> {
+    // A row's chance of being sampled grows with its size, so a share of the samples is a share of the bytes.
     let keys = table.sample(samples)?;
     prefetch_rows(levels, &keys);
 

@@ -2,7 +2,8 @@
 //!
 //! There are two kinds:
 //! - A [`Merge`] rewrites tables of the levels. The compaction threads call [`step`], which asks the levels for the
-//!   next merge. The reclaimer and an erasure choose their own merges, and call [`carry_out`].
+//!   next merge. The *reclaimer*, which frees disk space, and an *erasure*, which rids all files of replaced rows,
+//!   choose their own merges, and call [`carry_out`].
 //! - [`rewrite_values`] rewrites *value tables*, which hold the large values to which rows in the levels refer. It
 //!   keeps only the *live* values: those to which the newest row of their key refers.
 //!
@@ -11,6 +12,11 @@
 //!
 //! A damaged block makes a compaction fail, until the store has *given up* the damage, and so allowed the engine to
 //! drop the rows that it cannot read. From then on the block is skipped ([`SalvagingReader`]).
+//!
+//! A *run* is a list of tables in key order that do not overlap or, for value tables, a list of neighbours. A reference
+//! names its value's *origin*: the id of the table to which the value was first written. Each value table stands for a
+//! range of origins. A *keyspace* is one of the engine's four separate maps, and `core.catalogue` is the engine's
+//! record of its tables.
 
 use std::cell::RefCell;
 use std::iter::Peekable;
@@ -49,6 +55,8 @@ const TIERED_KEYSPACE: Keyspace = Keyspace::Objects;
 /// Carries out the next merge of a keyspace. Returns true if there was one, and it has succeeded.
 pub(super) fn step(core: &Core, keyspace: Keyspace) -> bool {
     let work = BackgroundWork::Merge(keyspace);
+    // `room.ample()` is the space that can be used without coming near the reserve that is kept for deletes.
+    // `room.spare` is all that stays free once the accepted batches are written.
     let room = core.measure_space();
     let limits = merge_limits(core, keyspace, room.ample());
 
@@ -58,6 +66,7 @@ pub(super) fn step(core: &Core, keyspace: Keyspace) -> bool {
         return false;
     };
 
+    // `attempt` records the outcome for the status, and logs a failure.
     attempt(core, work, || move_or_merge(core, keyspace, merge, room.spare))
 }
 
@@ -98,8 +107,9 @@ fn move_or_merge(core: &Core, keyspace: Keyspace, merge: Merge, spare_bytes: u64
     carry_out(core, keyspace, merge)
 }
 
-/// Merges tables. If a running erasure has yet to clean one of them, the merge does that work too. Otherwise it could
-/// carry a hidden row into a new table, of which the erasure does not know.
+/// Merges tables. If a running erasure has yet to clean one of them, the merge does that work too: it becomes
+/// `thorough`, and reads the other tables in its key range to drop every needless row. Otherwise it could carry a
+/// hidden row into a new table, of which the erasure does not know.
 pub(super) fn carry_out(core: &Core, keyspace: Keyspace, merge: Merge) -> Result<(), EngineError> {
     if !core.erasing.covers(keyspace, &merge) {
         return merge_in_steps(core, keyspace, merge);

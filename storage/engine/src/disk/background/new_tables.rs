@@ -4,6 +4,10 @@
 //! tables into the manifest. On the way, large values of objects are diverted into *value tables*, so that later merges
 //! need not copy them. Such a row keeps a [`Reference`] to its value, and a summary from which the store can answer
 //! many requests without reading the value.
+//!
+//! The *manifest* is the file that lists all tables, and the *catalogue* is the part of the engine that maintains it. A
+//! value's *origin* is the id of the value table to which it was first written. References name the origin, so they
+//! stay valid when the value is rewritten to another table.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -23,6 +27,7 @@ const SUMMARY_DIVISOR: usize = 8;
 /// The tables that one flush or merge writes. Their files are removed on drop, unless they were committed.
 pub(super) struct NewTables<'a> {
     core: &'a Core,
+    /// Whether writing waits for the sync of each piece of a table, so that syncs of the commit log are delayed less.
     write_back: WriteBack,
     uncommitted_ids: Vec<u64>,
     /// The value table that is being written, if any.

@@ -10,6 +10,9 @@
 //! 3. It samples some tables, to renew the estimates of their garbage.
 //! 4. It rewrites the table with the most garbage, if that table is *due*: at or above the tolerated share. So a step
 //!    needs room for only one table.
+//!
+//! The tables are those of the levels and, for objects, the *value tables*, which hold large values. A *keyspace* is
+//! one of the engine's four separate maps. The *interval* is the option `reclaim_after_ms`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -130,7 +133,8 @@ impl<'a> Reclaimer<'a> {
         let table_bytes = core.catalogue.now().table_bytes();
         let is_busy = self.is_under_load();
 
-        // No more garbage is tolerated than the disk has room for.
+        // No more garbage is tolerated than the disk has room for. With 100 GB of tables and 10 GB of `ample` room
+        // (free space well clear of the reserve for deletes), the share is a tenth.
         let share_with_room = (room.ample() as f64 / table_bytes.max(1) as f64).max(SHARE_FULL);
         let usual_share = if is_busy { SHARE_BUSY } else { SHARE_CALM };
         let tolerated = share_with_room.min(usual_share);
@@ -199,7 +203,8 @@ impl<'a> Reclaimer<'a> {
         }
 
         // A rewritten value table stands for a whole range of table ids, its origins. Tables that are newer than a
-        // running flush are left out, or that range could include the id of a value table that the flush is writing.
+        // running flush, whose ids begin at `flushing_from`, are left out. Otherwise that range could include the id of
+        // a value table that the flush is writing.
         let before_flush = contents.values.tables.iter().take_while(|values| *values.origins.end() < flushing_from);
         (levels, before_flush.cloned().collect())
     }
@@ -220,6 +225,7 @@ impl<'a> Reclaimer<'a> {
         self.last_memtable_check = LogProgress { logged_bytes, at: Instant::now() };
 
         let contents = Arc::clone(&core.catalogue.now());
+        // There is nothing to flush, or a flush of full memtables is already due.
         if contents.active().is_empty() || !contents.waiting().is_empty() {
             return;
         }
@@ -306,6 +312,7 @@ impl<'a> Reclaimer<'a> {
             };
 
             let predates_a_flush = estimate.flushes != self.load.flushes;
+            // A lower tolerated share needs more samples. An estimate from at most half of that number is made again.
             let is_too_coarse = 2 * estimate.samples <= samples;
             if predates_a_flush || is_too_coarse {
                 outdated.push((estimate.next_id, candidate));

@@ -1,5 +1,8 @@
 //! The steps with which the engine opens its directory: it reads the *manifest*, the file that lists all tables, and
 //! opens these tables. In a new directory it creates the first manifest instead.
+//!
+//! Writes arrive in numbered *batches*, which stay in the files of the commit log (*segments*) until they are flushed
+//! to tables. Each of the four *keyspaces*, the engine's separate maps, has its own levels of tables.
 
 use std::fs;
 use std::io;
@@ -87,6 +90,8 @@ pub(super) fn open_values(
     shared: &Arc<TablesShared>,
 ) -> Result<Values, EngineError> {
     let mut tables = Vec::new();
+    // `origins` are the ids of the tables to which a table's values were first written. `list.gap` is the range of keys
+    // whose large values may have been lost to damage.
     for (origins, info) in list.tables {
         let table = open_table(tables_dir, info, Keyspace::Objects, TableKind::Values, shared)?;
         tables.push(ValueTable { origins, table });

@@ -32,8 +32,9 @@ const VALUE_BYTES_MAX: usize = 8 << 20;
 /// The table that probably has a key, and that key.
 type Lookup<'a> = (&'a Table, &'a [u8]);
 
-/// Loads the rows of these keys into the page cache, and the large values for which `needs_value` is true. The last
-/// reads may still be in progress when it returns.
+/// Loads the rows of these keys into the page cache, and the large values for which `needs_value` is true. That
+/// function gets the short summary that is stored with the reference. The last reads may still be in progress when
+/// `prefetch` returns.
 pub(in crate::disk) fn prefetch(levels: &Levels, values: &Values, keys: &[&[u8]], needs_value: NeedsValue) {
     let mut bytes_left = VALUE_BYTES_MAX;
     let mut last_requested: Option<TableBlock<'_>> = None;
@@ -46,6 +47,7 @@ pub(in crate::disk) fn prefetch(levels: &Levels, values: &Values, keys: &[&[u8]]
         }
 
         let lookups: Vec<Lookup<'_>> = chunk.iter().filter_map(|key| Some((levels.likely_table(key)?, *key))).collect();
+        // `request_blocks` starts the reads without waiting for them, and returns the last block that it has requested.
         last_requested = request_blocks(blocks_of(&lookups));
 
         if values.tables.is_empty() {

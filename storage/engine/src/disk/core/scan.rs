@@ -6,6 +6,9 @@
 //! A removed row stays in the tables as a marker until they are merged, and a scan has to step over it. In
 //! [`Keyspace::Names`], which serves listings, scans therefore remember long runs of removed rows as [`Gap`]s. A later
 //! scan that runs into a gap continues on its far side.
+//!
+//! Such a gap is unrelated to the gap event of a watch. A large value is stored apart from its row, which has only a
+//! reference to it and a short *summary*.
 
 use std::sync::Arc;
 
@@ -47,6 +50,8 @@ impl Core {
     ) -> Result<ScanPart, EngineError> {
         let mut page = ScanPart::default();
         let mut page_bytes = 0;
+        // The finder knows the gaps as of the snapshot. It also collects the runs that this scan meets, which become
+        // gaps when it is dropped.
         let (mut gap_finder, (snapshot, contents)) = GapFinder::begin(&self.gaps, || Snapshot::take(self, keyspace));
 
         // Each pass of this loop reads until it runs into a known gap. The next pass begins behind that gap.
@@ -63,6 +68,7 @@ impl Core {
             }
 
             let rows = contents.scan(keyspace, from, to, order, snapshot.number);
+            // The wrapper asks the disk for large values ahead of the loop.
             let mut rows = PrefetchedValues::new(rows, &contents.values, limits);
 
             while reached_gap.is_none() {
@@ -71,6 +77,7 @@ impl Core {
                 page.examined += 1;
 
                 let key = row.key.clone();
+                // Follows a reference to its large value. `None` means that the row is removed.
                 let value = contents.values.read(row, IoMode::Blocking)?;
                 if keyspace == Keyspace::Names {
                     let is_removed = value.is_none();

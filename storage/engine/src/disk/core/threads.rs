@@ -23,7 +23,8 @@ use crate::disk::{DiskEngine, background};
 use crate::{Keyspace, Replay};
 
 impl DiskEngine {
-    /// Creates the engine from its recovered parts, and starts its threads.
+    /// Creates the engine from its recovered parts, and starts its threads. `replay` lists the objects that were read
+    /// back from the commit log, and is kept for the store to take.
     pub(in crate::disk) fn start(
         core: Arc<Core>,
         log: Log,
@@ -59,6 +60,7 @@ impl DiskEngine {
 
         engine.spawn("engine-log", move || syncer::run(&core, &syncer_wakeups, &queue))?;
 
+        // Wakes the flush and compaction threads, so that they look for work at once.
         engine.core.signal.request();
         Ok(engine)
     }

@@ -144,9 +144,10 @@ impl Levels {
         let mut newer = Self::default();
         let mut older = Self::default();
 
-        // The loop goes from new tables to old ones. A merge takes every table that lies below one of its sources, down
-        // to its target level. So if a table stays although it comes before the merge's last source, any source with
-        // which it shares a key is older than it.
+        // The loop goes from new tables to old ones, and sorts those that the merge does not take. One that comes after
+        // the merge's last source is older. One that comes before it counts as newer: a merge takes every overlapping
+        // table below its sources, down to its target level, so a table that it leaves there cannot lie below a source
+        // with which it shares a key.
         let mut sources_ahead = merge.tables().count();
         for (level, table) in self.tables_with_levels() {
             if merge.takes(table) {

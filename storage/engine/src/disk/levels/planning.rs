@@ -1,8 +1,12 @@
 //! Chooses the next merge (compaction) of a keyspace, for the compaction threads.
 //!
 //! Each level has a limit: a number of tables for level 0, and a size for the others. A level that reaches its limit
-//! is merged into a deeper one. So is a level with many *removals*, the rows that mark a key as removed. The special
-//! rules of [`MergeStyle::Tiers`] are in `tiers.rs`.
+//! is merged into a deeper one. So is a level with many *removals*, the rows that mark a key as removed.
+//!
+//! With [`MergeStyle::Tiers`] (`tiers.rs`), the levels below level 1 have no size limit. A table with nothing below it
+//! *sinks* to the next level. Once none can sink, a full level 1 causes one merge through several levels
+//! (`merge_from_top`). The deepest level is also merged into when the levels above it have grown large compared with it
+//! (`merge_into_bottom`).
 
 use std::sync::Arc;
 
@@ -106,8 +110,8 @@ impl Levels {
         FULL * ROWS_PER_REMOVAL * removals / rows_here_and_below.max(1)
     }
 
-    /// Finds a table whose damage the store has [given up](crate::Engine::give_up). It is rewritten in its place,
-    /// without the rows that cannot be read.
+    /// Finds a damaged table whose unreadable rows the store has allowed the engine to drop, or [given
+    /// up](crate::Engine::give_up). It is rewritten in its place, without those rows.
     fn rewrite_of_damaged_table(&self, damages: &Damages) -> Option<Merge> {
         if !damages.any() {
             return None;
@@ -125,6 +129,7 @@ impl Levels {
         let start = start.unwrap_or(level_0.len() - 1);
         let sources: Vec<_> = level_0[start..].iter().map(|table| vec![Arc::clone(table)]).collect();
 
+        // `merge_of(runs, from, to)` adds the overlapping tables of the target level, which `lower_tables` returns.
         let into_level_1 = self.merge_of(sources.clone(), 0, 1);
 
         // A flush is small if it has only references to large values, or a few deletes. Rewriting level 1 for every few

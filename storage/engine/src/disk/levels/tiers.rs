@@ -5,6 +5,10 @@
 //! rewritten. So each level comes to hold a sorted run of its own, until all levels are taken. Then one merge passes
 //! through several levels. It writes each row once, where merges from level to level would write it once for each
 //! level. A merge takes only a range of keys, which limits its time and the disk space that it needs.
+//!
+//! That merge ends in the deepest *outweighed* level: one that is small compared with all levels above it. In the code,
+//! `self.0[level]` has the tables of a level, `level_1_bytes` is the size limit of level 1, and a *removal* is a row
+//! that marks its key as removed.
 
 use super::{LEVELS, Levels, Merge, total_bytes};
 
@@ -55,6 +59,8 @@ impl Levels {
 
         // With much data the levels must differ by more than `RATIO_MIN`, or level 2 would be many times as large as
         // level 1. `growth` is the factor for each level that leads from the limit of level 1 to the size of all data.
+        // Five steps lead from level 1 to the bottom, so with 1,024 times the limit, `growth` is 4. A level that makes
+        // the total 4 times as large is 3 times as large as the levels above it, hence the `- 1.0`.
         let all_bytes = bytes_above(LEVELS);
         let growth = (all_bytes / level_1_bytes as f64).powf(1.0 / (BOTTOM - 1) as f64);
         let ratio = RATIO_MIN.max(growth - 1.0);

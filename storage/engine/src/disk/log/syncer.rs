@@ -42,6 +42,7 @@ fn forward_flush_requests(core: &Core, writer: &Sender<Command>) {
         let _ = writer.try_send(Command::Flush);
     }
     if core.wants_smaller_flush.swap(false, Ordering::Relaxed) {
+        // A flush that does not fit on the disk then includes the active memtables, whose deletes make it smaller.
         let _ = writer.try_send(Command::ShrinkFlush);
     }
 }
@@ -95,6 +96,7 @@ impl<'a> LogSyncer<'a> {
 
     /// Syncs the log if a write has waited for the whole sync interval.
     fn sync_if_due(&mut self) {
+        // The writer sets this flag when it has logged a write without syncing it.
         if self.core.syncer_has_work.load(Ordering::SeqCst) {
             self.unsynced_since.get_or_insert_with(Instant::now);
         }
@@ -126,7 +128,8 @@ impl<'a> LogSyncer<'a> {
         }
     }
 
-    /// Tells the writer, once, that nothing has been written for [`IDLE_AFTER`].
+    /// Tells the writer, once, that nothing has been written for [`IDLE_AFTER`]. The writer then flushes the memtables
+    /// to free their memory, unless they are small.
     fn check_idle(&mut self, writer: &Sender<Command>) {
         let published = self.core.published.load(Ordering::Relaxed);
         if published != self.idle.published {
