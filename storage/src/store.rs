@@ -4,6 +4,7 @@
 //! A write does not wait for the disk. It is *queued* for the engine's writer, and later *published*, which makes it
 //! visible to reads. A callback then acknowledges it. If the node may have lost writes in a partition, the partition is
 //! *distrusted*: its reads do not *count* as votes in a quorum until it has been refilled from other replicas.
+//! Each partition has a *fence*, which refuses requests that were planned before its replicas changed.
 //!
 //! # Life cycle
 //! A node cannot tell alone whether its disk was replaced by an older copy, so it asks its peers before it serves.
@@ -11,7 +12,8 @@
 //! 1. It calls [`DataDirectory::open`] and [`Store::open`].
 //! 2. It asks its peers what they remember of its disk ([`DiskRecords::record_of`] on their side). They know from the
 //!    [`DiskReport`] that every message to a peer carries.
-//! 3. It calls [`assess_start`] for a verdict, then [`DataDirectory::join`] and [`Store::begin`].
+//! 3. It calls [`assess_start`] for a *verdict* on whether the disk is an old copy, then [`DataDirectory::join`] and
+//!    [`Store::begin`].
 //! 4. It merges the rows that its peers returned, calls [`DiskRecords::note_all_reported`] and [`Partitions::install`],
 //!    and serves.
 //! 5. [`Store::tick`] runs once a second, and [`Store::close`] at the end.
@@ -215,6 +217,7 @@ struct WriteLimits {
 /// [`registers`](Self::registers).
 pub struct Store {
     core: Arc<StoreCore>,
+    /// With `sweep` and `upkeep`, the progress of background work: rebuilds, rows of ended generations, and indexes.
     passes: Mutex<rebuild::Passes>,
     sweep: Sweep,
     upkeep: Mutex<indexes::Upkeep>,
@@ -289,6 +292,7 @@ impl Store {
         starts.count(actor);
 
         let store = Self::without_directory(version, engine, clock, starts, partitions, &[]);
+        // The argument lists the values of N for which leaders of registers hold leases: none.
         store.registers().follow_leases([]);
         store
     }
@@ -355,6 +359,7 @@ impl Store {
             Some(lifecycle) => lifecycle.directory.untrusted(),
             None => UntrustedPartitions::Nothing,
         };
+        // The counter of the last dot that an earlier process made.
         let counter = lifecycle.as_ref().map_or(0, Lifecycle::counter);
 
         // Expired values are dropped only up to the time that the members agree on. A store without a directory has no

@@ -65,6 +65,8 @@ pub const BATCH_BYTES_MAX: u64 = 512 << 20;
 const SCAN_BYTES_MAX: usize = 4 << 20;
 
 /// The ordered maps in a data directory.
+///
+/// Below, ‖ joins byte strings, and the token is the hash of the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Keyspace {

@@ -3,6 +3,9 @@
 //! It gives the same guarantees as the disk engine, but has no threads or files. A test controls what a real disk
 //! leaves to chance: when a batch finishes ([`MemoryEngine::hold`]), which batch fails ([`MemoryEngine::fail_next`]),
 //! which rows are damaged ([`MemoryEngine::damage_row`]), and what a crash loses ([`MemoryEngine::crash`]).
+//!
+//! Each *batch* of writes has a callback, `done`, which receives its result. To *give up* damage is to let the engine
+//! drop the damaged rows. A *summary* is a short extract of a large value, which some reads accept in its place.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;

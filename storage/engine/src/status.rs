@@ -10,6 +10,7 @@ use crate::Keyspace;
 #[allow(missing_docs, reason = "the field names say what is counted, with the unit last")]
 pub struct EngineStatus {
     pub batches_total: u64,
+    /// The number of group commits. Each commits one or more batches of writes together.
     pub groups_total: u64,
     pub log_bytes_total: u64,
     pub fsyncs_total: u64,
@@ -21,10 +22,12 @@ pub struct EngineStatus {
     pub read_wait: std::time::Duration,
     pub flushes_total: u64,
     pub compactions_total: u64,
+    /// The time for which the writer has paused or waited because flushes or merges were behind.
     pub stall_ms_total: u64,
     pub memtable_bytes: u64,
     pub log_bytes: u64,
     pub table_bytes: u64,
+    /// The number of batches that wait for the writer.
     pub queue_len: usize,
     /// Writes fail now or will fail soon. Reads continue.
     pub failing: bool,

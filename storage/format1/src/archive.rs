@@ -35,6 +35,7 @@ pub(crate) fn decode(tail: &[u8], tail_offset: u64) -> Option<Sections> {
     let mut trailer = Input(trailer);
     trailer.expect_magic(b"SFA!\x01\0")?;
     let checksum = trailer.checksum()?;
+    // `number(n)` consumes a little-endian number of `n` bytes. Each `?` gives up if the input ends early.
     let contents_offset = trailer.number(8)?;
 
     // Skip the part of the tail that still belongs to the sections.

@@ -3,6 +3,9 @@
 //! A block is a header followed by its content, which is stored plain or compressed with LZ4. The header has two
 //! checksums: one of itself, and one of the stored content. The content is a list of entries, an end mark and a
 //! trailer. An entry is a version of a row, a field of the table's summary or, in the index, the offset of a block.
+//!
+//! A *version* is one write of a row: its key, its sequence number, and a value or a removal. The *summary* is a block
+//! with the table's key range and counts.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
@@ -50,6 +53,7 @@ impl BlockHeader {
 
         let mut input = Input(fields);
         input.expect_magic(b"LSM\x03")?;
+        // `number(n)` consumes a little-endian number of `n` bytes.
         let kind = input.number(1)?;
         let checksum = input.checksum()?;
         let stored_bytes = input.number(4)?;

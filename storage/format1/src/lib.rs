@@ -40,6 +40,7 @@ use table::Table;
 pub enum Keyspace {
     /// Row key → envelope.
     Objects,
+    /// The *target* is the node for which a hint is kept.
     /// Target ‖ row key → hint.
     Hints,
     /// The node's own metadata.
@@ -109,6 +110,7 @@ impl OldEngine {
         let open_tables = |keyspace| tree::open_tables(&dir.join(keyspace), &damage);
         let tables = [open_tables("objects")?, open_tables("hints")?, open_tables("meta")?];
 
+        // The tables of a keyspace have all its writes up to this number, so only later ones are taken from the log.
         let flushed = tables.each_ref().map(|tables| highest_sequence(tables));
         let log = Log::read(&dir.join("log"), flushed, &damage)?;
 

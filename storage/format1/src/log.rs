@@ -165,6 +165,7 @@ impl Log {
         let mut input = Input(record.batches);
 
         while !input.0.is_empty() {
+            // `number(n)` consumes a little-endian number of `n` bytes.
             let sequence = input.number(8)?;
             self.last_sequence = self.last_sequence.max(sequence);
 

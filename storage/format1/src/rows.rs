@@ -3,6 +3,8 @@
 //! Each table, and the log, is a *source* of versions in key order. Of all versions of a key, only the one with the
 //! highest sequence number counts. A table is opened only when the merge reaches its first key, so that few files and
 //! blocks are held at a time (W4).
+//!
+//! A *version* is one write of a row: its key, its sequence number, and a value or a removal.
 
 use std::cmp::Reverse;
 
@@ -22,6 +24,7 @@ pub struct Rows<'a> {
     sources: Vec<OpenSource<'a>>,
     /// Keys up to this one are skipped. It begins as the caller's bound, and then follows the merge.
     after: Bytes,
+    /// Where the scans of tables note the damaged blocks that they skip.
     damage: &'a Damage,
 }
 

@@ -3,6 +3,9 @@
 //! A table has blocks of rows from its first byte on, in key order and with the newest version of a key first. They are
 //! followed by named sections, among them an index of the blocks and a *summary*, which has the table's key range and
 //! counts. The blocks of rows follow each other, so a scan needs the index only to get past a damaged one.
+//!
+//! A *version* is one write of a row: its key, its sequence number, and a value or a removal. Damage is not an error
+//! here: it is noted in `Damage`, and the reading goes on.
 
 use std::path::PathBuf;
 

@@ -65,6 +65,7 @@ fn file_ids(dir: &Path) -> Result<Vec<u64>, ReadError> {
 fn listed_ids(dir: &Path) -> Result<Option<Vec<u64>>, ReadError> {
     let Some(current) = read_file(&dir.join("current"))? else { return Ok(None) };
     let mut current = Input(&current);
+    // `number(n)` consumes a little-endian number of `n` bytes.
     let Some(number) = current.number(8) else { return Ok(None) };
     let Some(checksum) = current.checksum() else { return Ok(None) };
 
@@ -82,6 +83,7 @@ fn read_file(path: &Path) -> Result<Option<Vec<u8>>, ReadError> {
 
 /// Returns the ids of the tables in a list, which groups them by level and by sorted run.
 fn decode_list(list: &[u8]) -> Option<Vec<u64>> {
+    // The file consists of named sections. Find them, and skip to the one called "tables".
     let sections = archive::decode(list, 0)?;
     let mut input = Input(list);
     input.take(sections.get("tables")?.start)?;

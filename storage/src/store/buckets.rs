@@ -5,6 +5,8 @@
 //! - [`late_writes`] keeps values that were written for a bucket's previous mode.
 //! - [`sizes`] tracks the sizes of the buckets with a quota.
 //! - [`bucket_names`] and [`deleted_keys`] list the buckets on this disk, and the deleted keys of a bucket.
+//!
+//! A change feed orders its entries by *stamps*: times in µs that this disk assigns when it stores a change.
 
 pub(super) mod bucket_names;
 pub(super) mod deleted_keys;
@@ -45,6 +47,8 @@ impl BucketState {
 
     /// Puts new rules into force, and returns the previous ones.
     fn replace_rules(&self, engine: &dyn Engine, rules: &Arc<BucketRules>) -> Arc<BucketRules> {
+        // The ledger learns which change feeds begin on an empty disk. After the swap it learns which have been turned
+        // off, so that their entries are cleaned up.
         self.ledger.note_coming_rules(engine, &self.rules.load(), rules);
         let before = self.rules.swap(rules.clone());
         self.ledger.note_ended_periods(&before, rules);

@@ -11,6 +11,9 @@
 //! | `left-…` | the files of an earlier node that has left its cluster or was declared lost |
 //!
 //! Other modules keep further small files here, called *records*, with [`DataDirectory::put_record`].
+//!
+//! Each *start* of the node gets a number, which is recorded with its storage instance. Peers remember the starts that
+//! they have seen, which reveals a directory that is an old copy. A *sealed* file is JSON with a checksum.
 
 pub(super) mod copy_room;
 pub(super) mod disk_space;
@@ -97,6 +100,7 @@ impl DataDirectory {
             }
         };
 
+        // Sets some disk space aside in a file, so that the small files can be replaced even on a full disk.
         files::reserve(path);
 
         let instance_is_new = identity.starts.counter() == 0;
@@ -217,6 +221,7 @@ impl DataDirectory {
         self.instance_is_new
     }
 
+    /// The partitions that may lack writes. Their reads do not count towards a quorum until they are refilled.
     pub(super) fn untrusted(&self) -> UntrustedPartitions {
         self.identity.lock().distrust.clone()
     }
@@ -240,7 +245,9 @@ impl DataDirectory {
     pub(super) fn declare_lost(&self, aside: Option<String>) -> Result<(), DirectoryError> {
         let instance = new_instance()?;
         self.change(|identity| {
+            // `false`: the new instance has not served requests yet.
             identity.set_instance(instance, false);
+            // Later starts are then not taken for an old copy merely because a peer remembers the lost writes.
             identity.starts.admit_loss();
             identity.distrust = UntrustedPartitions::Everything;
             identity.unread.extend(aside);

@@ -9,6 +9,9 @@
 //!
 //! To tell them apart, every record states up to which batch everything was on disk when the record was written. A gap
 //! is damage if any record states that the first missing batch was on disk.
+//!
+//! Recovery also makes the last records durable, because the previous process may not have synced them, and removes the
+//! segments that have no records.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -31,6 +34,7 @@ const START: usize = RECORDS_START as usize;
 /// The result of the recovery.
 #[derive(Debug)]
 pub(super) struct Recovered {
+    /// Where the log continues: the next segment's id, the last batch's number, and the segments that are still needed.
     pub(super) end: LogEnd,
     /// True if batches that were on disk cannot be read.
     pub(super) is_damaged: bool,
@@ -54,6 +58,7 @@ pub(super) fn recover(dir: &Path, flushed: u64, mut apply: impl FnMut(u64, Write
 
     for (index, &id) in ids.iter().enumerate() {
         let (path, bytes) = read_segment(dir, id)?;
+        // A record speaks only of batches before it, so only this segment and later ones can tell about a gap here.
         let mut was_on_disk = |batch| Ok(batch <= last_durable.find_in(&ids[index..])?);
         let content = SegmentReader::new(&path, &bytes, id).replay(last_batch, &mut was_on_disk, &mut apply)?;
         last_batch = last_batch.max(content.last_batch);
@@ -255,6 +260,8 @@ impl<'a> SegmentReader<'a> {
         let mut durable = 0;
 
         for (offset, record) in self.records() {
+            // The sequence numbers of the record's first and last batch, and of the last batch that was on disk when
+            // the record was written (`durable`).
             let numbers = record.numbers;
 
             // A gap is either the end that a crash has left, or damage.
@@ -313,6 +320,8 @@ impl<'a> SegmentReader<'a> {
     /// Returns the first intact record at or after `search_from`, with its offset. Searching for the magic bytes of a
     /// record finds the records behind a damaged one too.
     fn find_record(&self, mut search_from: usize) -> Option<(usize, Record<'a>)> {
+        // A record's checksum depends on its offset and on the segment's *salt*, a random number. So the old records of
+        // a reused file are not valid.
         let salt = self.header?.salt;
 
         loop {

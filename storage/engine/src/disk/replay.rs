@@ -3,6 +3,9 @@
 //!
 //! The store saves its Merkle trees with each flush, so the saved trees describe the tables. With the replay, it brings
 //! them up to date after a crash without reading every row.
+//!
+//! A large value is stored apart from its key. The key's row has a *summary*, a short extract that the replay returns
+//! in place of the value.
 
 use std::sync::Arc;
 use std::vec;
@@ -22,6 +25,7 @@ const PREFETCHED_ROWS: usize = 256;
 /// the log. Later flushes and merges do not change the result.
 pub(super) fn of(opened: &Contents, flushed: u64) -> Replay {
     let memtable = opened.active().of(Keyspace::Objects);
+    // No bounds on the keys or the sequence numbers: this gives the latest row of each key, including removals.
     let all_rows = memtable.source(&[], None, u64::MAX);
 
     // Reading a memtable never fails, so `flatten` drops nothing.
@@ -42,6 +46,7 @@ struct ReplayedRows {
     logged: vec::IntoIter<Row>,
     /// How many of the next rows have been prefetched.
     prefetched: usize,
+    /// The tables of the objects, in the levels of the LSM tree.
     levels: Arc<Levels>,
     /// The tables of large values.
     values: Arc<Values>,

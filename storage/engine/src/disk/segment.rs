@@ -5,6 +5,9 @@
 //!
 //! A segment may reuse the file of an earlier one, a [spare](super::spares). The old records in that file have another
 //! salt, so their checksums do not match, and a start ignores them as it ignores zeros.
+//!
+//! A *record* holds one or more batches of writes. A *spare* is the file of a segment whose batches are all in tables,
+//! kept in another directory until it is reused.
 
 use std::fs::{self, File};
 use std::io;

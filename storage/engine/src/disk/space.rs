@@ -13,6 +13,9 @@
 //! How much space a batch must leave free depends on its [`Purpose`]. New values are refused first, so that deletes
 //! still fit. The *reserve* is the free space below which the store, the engine's caller, stops accepting values by
 //! itself.
+//!
+//! There is one exception, for a disk so full that not even a merge of tables fits. Deletes may then take half of what
+//! is left, the *last half*, because only they can free space.
 
 use std::path::{Path, PathBuf};
 
@@ -103,6 +106,7 @@ impl Space {
     }
 
     /// See [`Engine::set_reserve`](crate::Engine::set_reserve).
+    /// New values must leave three quarters of this many bytes free.
     pub(super) fn set_reserve(&self, bytes: u64) {
         self.ledger.lock().reserve_bytes = bytes;
     }
@@ -227,6 +231,7 @@ impl Ledger {
         // If the memtables do not fit, no space is set aside for them here. Deleting their keys makes the flush
         // smaller, so deletes need not wait until the flush fits.
         let left = if self.is_overdrawn { self.unclaimed() } else { self.spare() };
+        // `left` shrinks as `last_half_bytes` grows. Starting from 10 MiB, they meet when deletes have claimed 5 MiB.
         self.last_half_bytes + bytes <= left
     }
 
@@ -257,6 +262,7 @@ pub(super) struct Room {
     pub(super) available: u64,
     /// The part of `available` that stays free when all accepted batches are written.
     pub(super) spare: u64,
+    /// The free space below which the store stops accepting values.
     pub(super) reserve: u64,
 }
 

@@ -66,6 +66,7 @@ impl Spares {
     }
 
     /// Removes the spares with ids below `first`. Segments with such ids that are retired later are removed too.
+    /// An *erasure* calls this. It rids the files of replaced and removed rows, which a spare may still contain.
     pub(super) fn keep_only_from(&self, first: u64) {
         let mut files = self.files.lock();
         files.kept_from = first;
@@ -81,6 +82,7 @@ impl Spares {
     pub(super) fn retire(&self, log_dir: &Path, id: u64, segment_bytes: u64) {
         let path = segment::path(log_dir, id);
 
+        // A *checkpoint* is a copy of the engine that consists of hard links to its files.
         // A file with a second hard link is part of a checkpoint, which must not change.
         let is_reusable = fs::metadata(&path).is_ok_and(|file| file.nlink() == 1 && file.len() <= segment_bytes);
         if !is_reusable || self.move_here(&path, id).is_err() {

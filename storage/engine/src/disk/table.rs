@@ -14,6 +14,9 @@
 //!
 //! If a block is damaged, the read fails, and reports the keys that the block may have held to the engine's list of
 //! damage. The other blocks stay readable.
+//!
+//! A block's offset and length in the file are its *place* (`BlockHandle`). The *manifest* is the file that lists the
+//! tables in use.
 
 mod block;
 mod descending;
@@ -158,10 +161,13 @@ impl Footer {
 pub(super) struct TablesShared {
     /// The block cache. It holds only parts of indexes, because rows are cached by the kernel's page cache.
     index_parts: Cache<BlockId, Block, BlockWeighter>,
+    /// The engine's list of damage: the key ranges that cannot be read.
     pub(super) damages: Damages,
     /// The reads that are in progress and may wait for the disk.
     pub(super) reads: Arc<PendingCalls>,
+    /// The blocks whose last read gave an I/O error.
     failed_reads: FailedReads,
+    /// The very large values that readers hold now, so that concurrent readers share one copy.
     values: SharedValues,
 }
 
@@ -269,6 +275,7 @@ impl Table {
             return Ok(None);
         }
 
+        // `upper_bound` finds the first entry whose key is greater, and `lower_bound` the first that is not less.
         let part_number = top.upper_bound(key);
         let part = self.index_part(top, part_number, mode)?;
 
@@ -382,6 +389,7 @@ impl TableContent {
 
         let filter = if kind.has_filter() {
             let stored_filter = read(footer.filter)?;
+            // `unseal` verifies the checksum of a block, and returns its content.
             let bits = unseal(&stored_filter, info.id, footer.filter).ok_or_else(damaged)?;
             Some(Filter::of(bits).ok_or_else(damaged)?)
         } else {

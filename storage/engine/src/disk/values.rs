@@ -11,6 +11,8 @@
 //! A value is **live** if the newest row of its key in the levels refers to it, and a rewrite keeps only live values.
 //! Rows in memtables do not count, because a crash may lose them. A reference in an older row may therefore lead
 //! nowhere. One in the newest row does so only after damage ([`LostRange`]).
+//!
+//! The *levels* are the ordinary tables of the LSM tree, and the *manifest* is the file that lists the tables in use.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -89,6 +91,7 @@ pub(super) struct ValueList {
     /// Each table with its origins.
     pub(super) tables: Vec<(RangeInclusive<u64>, TableInfo)>,
     /// See [`Values::lost`].
+    /// It covers the keys whose references may lead nowhere after damage.
     pub(super) gap: Option<LostRange>,
 }
 
@@ -151,6 +154,7 @@ impl Values {
     }
 
     /// Returns the approximate length of a row's value without reading it, or `None` if that fails.
+    /// `size_in` extracts the length from a summary, if the summary states it.
     pub(super) fn size(&self, row: &Row, size_in: SizeInSummary, mode: IoMode) -> Option<usize> {
         let Some((reference, summary)) = Reference::of(row).ok()? else {
             return Some(row.value.as_ref().map_or(0, Bytes::len));

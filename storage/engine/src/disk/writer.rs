@@ -10,6 +10,12 @@
 //!
 //! Long runs of rows that are copied from other nodes skip step 3 ([`copies`](super::copies)). A crash must not lose a
 //! batch and keep a later one (E7), so the writer logs nothing more until those copies are in tables.
+//!
+//! The other commands start a flush, make a *checkpoint* (a copy of the engine), or cut the log for an *erasure*, which
+//! rewrites the files until they contain no replaced or removed rows.
+//!
+//! The writer inserts into the *active* memtables. To *rotate* them is to hand them to the flush thread and start empty
+//! ones. The log is a series of files, the *segments*; to rotate it is to close the current one.
 
 mod queue;
 mod rotation;
@@ -92,6 +98,8 @@ pub(super) struct QueuedBatch {
 
 /// The state of the writer thread.
 pub(super) struct Writer {
+    /// The state that all threads of the engine share. Its `catalogue` lists the current memtables and tables, and is
+    /// unrelated to the cluster's catalogue.
     core: Arc<Core>,
     log: Log,
     receiver: Receiver<Command>,
@@ -103,6 +111,7 @@ pub(super) struct Writer {
     logged_before_active: u64,
     /// The disk space claimed by the batches that were processed since the writer last measured the free space.
     unmeasured_bytes: u64,
+    /// Decides whether a group may bypass the log: only in a long run of copies, while no client writes.
     copies: CopyRun,
     /// The batches that are being committed.
     group: Vec<QueuedBatch>,
@@ -133,6 +142,7 @@ impl Writer {
 
     /// Processes the queue until the engine is closed.
     pub(super) fn run(mut self) {
+        // `has_log` is true if the commit log is damaged.
         // A flush lets the old segments be removed. It also records damage to the log in the manifest.
         let has_many_segments = self.core.log.closed.lock().len() > SEGMENTS_AT_START_MAX;
         if has_many_segments || self.core.catalogue.shared.damages.has_log() {
@@ -317,6 +327,7 @@ impl Writer {
         for (sequence, queued) in (first_sequence..).zip(&mut self.group) {
             // Both locks are held until the batch is published, so that no scan begins in the middle of it.
             let mut gaps = self.core.gaps.lock();
+            // The sequence numbers at which readers are reading. The memtables keep the older versions that they need.
             let snapshots = self.core.snapshots.lock();
 
             // The writes are inserted in order. If a batch writes a key twice, the later write counts.
@@ -351,6 +362,7 @@ impl Writer {
     /// files of the log are removed, together with the replaced rows in them.
     fn cut_log(&mut self) -> Result<LogCut, EngineError> {
         self.flush_copies()?;
+        // Wait until the flushes and merges leave room for another set of memtables.
         self.wait_while(Core::blocked_by)?;
 
         let first_segment = self.core.log.stop_reusing_files();
@@ -360,6 +372,7 @@ impl Writer {
         // trace in a memtable. If the last batch was empty, a row without any effect carries its number into the flush.
         let last_batch = self.published();
         let last_in_memtables = self.core.catalogue.now().memtables.iter().map(|set| set.highest_sequence()).max();
+        // Every batch up to `released` is in tables.
         let last_in_tables = self.core.catalogue.released.load(Ordering::Acquire);
         let last_with_rows = last_in_memtables.unwrap_or(0).max(last_in_tables);
         if last_with_rows < last_batch {

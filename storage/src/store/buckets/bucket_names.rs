@@ -52,6 +52,7 @@ impl Buckets<'_> {
 
     fn scan(&self, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Rows, StoreError> {
         let names = self.core.engine.scan(Keyspace::Names, from, to, limit);
+        // `damaged_or` converts the error, and counts it if it is damage.
         names.map_err(|error: EngineError| self.core.counters.damaged_or(error))
     }
 }

@@ -1,6 +1,8 @@
 //! Finds the deleted keys of a bucket whose receipts are still needed to recognise a retry. The conversion of a bucket
 //! has to copy these receipts, but no listing shows deleted keys. So they are taken from the index of *dead* rows,
 //! which names the rows without a value, in all buckets, until they are reaped.
+//!
+//! A *conversion* changes the mode or N of a bucket that has data, by copying its keys.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -30,6 +32,8 @@ impl Buckets<'_> {
     /// key that cannot be read here is included, because other replicas may know it. Waits for the disk.
     pub fn deleted_keys(&self, bucket: &str, after: Option<&[u8]>, at_us: u64) -> Result<DeletedKeys, StoreError> {
         let store = self.core;
+        // The index is in the order of the row keys, which begin with the key's token (hash). `dead_row` makes the key
+        // of an entry from a row key, and `row_of_dead` does the reverse.
         let from = match after {
             // This is the smallest key after the row.
             Some(row) => dead_row(&[row, &[0]].concat()),
@@ -45,6 +49,7 @@ impl Buckets<'_> {
         let mut keys = Vec::from_iter(dead_rows.into_iter().filter_map(|row| Key::from_row(row).ok()));
         keys.retain(|key| key.bucket() == bucket);
 
+        // Load the rows into the page cache together, so that the reads below do not each wait for the disk.
         prefetch(&*store.engine, keys.iter().map(Key::row), RowPart::Whole);
         keys.retain(|key| match store.read_uncached(key) {
             Stored::Missing => false,

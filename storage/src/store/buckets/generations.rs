@@ -9,6 +9,11 @@
 //! Before its mode changes, a bucket is *fenced*, and refuses the writes of requests. As with the
 //! [fences](crate::store::partitions::fence) of partitions, a write is checked only after it has been counted as in
 //! flight. So once the writes that were in flight are done, a fenced bucket acknowledges nothing new.
+//!
+//! A bucket that has data changes its mode by a *conversion*, which copies the values aside and writes them into the
+//! next generation (`ConversionStep`). Rows of an *ended* generation are removed when a write meets them, or by a
+//! background *sweep* of the bucket. Any of their values that the change may have missed are kept for an operator, as
+//! *late writes*.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -130,6 +135,7 @@ impl Gate {
             return Ok(());
         }
 
+        // Tells the simulator that a run has covered this case.
         reached("writes of other generations refused");
         Err(StoreError::OtherGeneration)
     }
@@ -181,6 +187,7 @@ impl Gate {
     /// Whether only a leader may change the object. In an eventual bucket, a former register is an ordinary object.
     pub(in crate::store) fn is_register(self, object: &Object) -> bool {
         let may_be_linearizable = self.rule.registers.is_some() || !self.is_decided;
+        // All versions of registers have dots of this special actor.
         may_be_linearizable && object.context.highest(ActorId::REGISTER) > 0
     }
 }
@@ -214,6 +221,7 @@ impl Buckets<'_> {
             let has_mode_changed = old_rule.generation != rule.generation || old_rule.registers != rule.registers;
             if has_mode_changed {
                 self.sweep.request(bucket);
+                // What the store keeps in memory about the latest versions of registers no longer applies.
                 if old_rule.registers.is_some() {
                     self.core.registers.forget_latest_versions();
                 }
@@ -248,7 +256,8 @@ impl Buckets<'_> {
 
 impl StoreCore {
     /// Locks a key for a write that its bucket allows, and reads its state. A row whose generation has ended is removed
-    /// first. For `writer` and `sent`, see [`Gate::check`].
+    /// first. `sent` is the generation of the object, if the write brings one from another node. `planned` is the epoch
+    /// of the topology with which the write was planned, and `mode` says whether the call may wait for the disk.
     #[inline]
     pub(in crate::store) fn admit(
         self: &Arc<Self>,
@@ -298,6 +307,8 @@ impl StoreCore {
         envelope: &Bytes,
         object: &Object,
     ) -> Result<(), StoreError> {
+        // Save the values that must not be lost, and the time of the row's latest receipt, so that older retries are
+        // refused once the receipts are gone.
         // Both writes are queued before the removal. If either fails, the engine fails the removal too (E6).
         self.keep_late_write(&access, key, object, Box::new(|_| ()))?;
         self.note_removal(&access, key, object, Removal::Ended)?;

@@ -6,6 +6,9 @@
 //!
 //! So the store keeps the value in [`Keyspace::Meta`]. A background task of the node reads it from there, stores it
 //! where an operator finds it, and then lets the store forget it.
+//!
+//! The mode of a bucket that has data is changed by a *conversion*, which copies its values into the new generation. A
+//! write that the conversion has missed is a late write too.
 
 use bytes::Bytes;
 use rondo_simulation::{mutant, reached};
@@ -42,6 +45,7 @@ impl LateWrite {
         let key = Key::from_row(row.slice_ref(row_of_key)).ok()?;
 
         let mut object = Object::decode(envelope).ok()?;
+        // For a document, this builds the JSON and makes it the object's value.
         object.render();
         Some(Self { key, object, row })
     }
@@ -99,6 +103,7 @@ impl StoreCore {
         let row = [LATE, &digest.to_be_bytes(), key.row()].concat();
 
         let write = Write { keyspace: Keyspace::Meta, key: row.into(), value: Some(envelope) };
+        // This generation is the engine's, not the bucket's: it counts write failures, and an outdated one is refused.
         self.engine.submit(access.session.generation, SmallVec::from([write]), Durability::Fsync, done)?;
         Ok(())
     }
@@ -107,12 +112,14 @@ impl StoreCore {
     /// either found the bucket empty, or converted its values.
     fn missed_values(&self, access: &KeyAccess<'_>, key: &Key, object: &Object) -> Object {
         let mut object = object.clone();
+        // A time that every member's clock has reached.
         let now_us = self.clock.slowest_us();
 
         // The check for emptiness has missed nothing that every replica had seen.
         if let Some(serving) = self.serving.get()
             && object.generation < access.gate.generation()
         {
+            // With an empty object to compare with, this drops every version that the stable context covers.
             object.drop_replaced(&serving.stable.of(key).seen, &Object::default());
         }
 

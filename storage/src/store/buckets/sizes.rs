@@ -32,7 +32,8 @@ const ENTRY_BYTES: usize = 32;
 pub struct Footprint(usize);
 
 impl Footprint {
-    /// A row, and its name or its entry among the dead rows.
+    /// The row itself, and one index entry: its name for listings or, if it has no value, its entry among the *dead*
+    /// rows that wait to be reaped.
     pub const PLAIN: Self = Self(2);
 
     /// Each secondary index adds an entry, and a change feed adds two.
@@ -139,6 +140,7 @@ impl Sizes<'_> {
         *buckets_changed = table.stamp.load(Ordering::SeqCst);
 
         if needs_count {
+            // Has the background count go through all partitions again.
             table.counter.request_round();
         }
     }
@@ -194,6 +196,7 @@ impl BucketState {
 
         // The lock is held until the tally has changed. If a count of this partition ended in between, its result would
         // include the write, and the write would then be added a second time.
+        // `note_write` returns the lock of the background count if that is counting this partition.
         let _count_lock = self.sizes.counter.note_write(partition, key, before, after);
         self.sizes.change_size(clock, &bucket.tally, partition, |bytes| (bytes + after).saturating_sub(before));
     }

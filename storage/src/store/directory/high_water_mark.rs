@@ -11,6 +11,9 @@
 //!   write never damages the last durable mark.
 //! - Slot 2 is written about once a second without an fsync. It may lag, which only makes the comparison with the
 //!   engine more lenient.
+//!
+//! The engine numbers its batches of writes consecutively, and *publishes* a number when readers can see that batch.
+//! The mark also has the counter of the last dot, and says whether the last shutdown was clean.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;

@@ -1,5 +1,8 @@
 //! The content of `node.json` in the data directory: who this node is, and which of its data can be trusted. The file
 //! is read at every start, and changed only through [`DataDirectory`](super::DataDirectory).
+//!
+//! Each *start* of the node gets a number, its `counter`. Peers remember the starts that they have seen, which reveals
+//! a directory that is an old copy.
 
 use rondo_ring::NodeId;
 use rondo_simulation::mutant;

@@ -42,6 +42,7 @@ pub(super) fn set_aside(path: &Path, folder: &str) -> Result<(), DirectoryError>
 }
 
 fn stays_for_next_node(name: &str) -> bool {
+    // The format and the seeds serve the new node too.
     // The reserve is still needed to replace files on a full disk.
     let is_still_needed = [FORMAT_FILE, SEEDS_FILE, files::RESERVE_FILE].contains(&name);
     is_still_needed || name.starts_with(LEFT_PREFIX) || is_unrelated(name)

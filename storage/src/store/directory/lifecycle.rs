@@ -9,6 +9,12 @@
 //! Lost writes are found with the *mark* (`high_water_mark.rs`), a file beside the engine with the engine's last
 //! durable sequence number. A write can be *published*, which means visible to reads, before it is on disk. To learn
 //! which number is durable, the store writes a *barrier*: a small row with an fsync, which covers all writes before it.
+//!
+//! The peers' *verdict* compares this start with what they remember of the disk. It is `Confirmed` if the two agree,
+//! `Unconfirmed` if no peer could tell, and `Stale` if the directory is an old copy. A partition that may lack writes
+//! is *untrusted*: its reads do not count towards a quorum until it is refilled.
+//!
+//! This file also turns on the formats that a cluster version allows (`Store::follow_cluster_version`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -99,6 +105,7 @@ impl Lifecycle {
 
             // For a new engine, the loss was recorded before the engine was created.
             if origin == EngineOrigin::Existing {
+                // This takes a new instance and makes all partitions untrusted. `None`: no engine was moved aside.
                 directory.declare_lost(None)?;
             }
         }
@@ -139,6 +146,7 @@ impl Lifecycle {
             if matches!(verdict, StartVerdict::Stale { .. }) {
                 identity.distrust = UntrustedPartitions::Everything;
             }
+            // The number of partitions is known only now, so "everything" can become a list.
             identity.distrust = std::mem::take(&mut identity.distrust).in_partitions(partitions);
         })?;
 
@@ -183,6 +191,7 @@ impl Lifecycle {
             && barrier[..] == mark.published.to_le_bytes()
             && let Some(trees) = digests::load(&self.directory.file(DIGESTS_FILE), partitions, mark)
         {
+            // The tick still needs to know whether the last flush has saved complete trees.
             self.flushed_trees.check_last_record(partitions, engine);
             return Some(trees);
         }
@@ -196,6 +205,7 @@ impl Lifecycle {
         // The store takes a new instance while it runs if it may have lost a write. The next start continues with that
         // one.
         if actor != self.directory.start().instance {
+            // `true`: this instance has served requests.
             self.directory.change(|identity| identity.set_instance(actor, true))?;
         }
 
@@ -251,6 +261,7 @@ impl Store {
         core.check_disk_space();
 
         if !core.is_only_copying() {
+            // Save what this node remembers of its peers' disks, and the sizes of the buckets with a quota.
             self.peer_disks().save_reports();
             self.sizes().save_due();
         }
@@ -259,9 +270,12 @@ impl Store {
         if let Err(error) = core.handle_damage(serving) {
             tracing::error!(%error, "damage cannot be handled until the affected partitions are recorded");
         }
+        // Corrects the totals of the hints if some were lost.
         core.hints.count_again(&*core.engine, core.clock.seconds());
 
         if let Some(lifecycle) = &core.lifecycle {
+            // Keep space aside for the directory's small files. Then ask for a flush if the last one came before the
+            // Merkle trees were complete.
             lifecycle.directory.reserve();
             lifecycle.flushed_trees.catch_up(&*core.engine);
             core.update_mark(lifecycle);
@@ -274,10 +288,12 @@ impl Store {
         if version >= ClusterVersion::VALUE_TABLES {
             self.core.engine.keep_values_apart();
         }
+        // From this version on, the summary of a large row has its *head*: the row without values and their metadata.
         if version >= ClusterVersion::ROW_HEADS {
             self.core.engine.summarize_with(summary::summarize_with_head);
         }
 
+        // From this version on, the Merkle trees are saved with each flush.
         if version >= ClusterVersion::EXACT_WRITES
             && let Some(lifecycle) = &self.core.lifecycle
         {
@@ -285,6 +301,7 @@ impl Store {
         }
         self.core.indexes.follow_cluster_version(version);
 
+        // From this version on, the store notes on disk up to when it has removed receipts with their rows.
         if version >= ClusterVersion::REMOVED_RECEIPTS {
             self.core.writes.removed_receipts.make_durable();
         }
@@ -428,6 +445,8 @@ impl StoreCore {
             self.record_loss(&serving, &without_promises)?;
         }
 
+        // A retry is refused if its receipt may have been removed with its row. `allow_reaping` changes nothing: it
+        // tells whether any partition has a stable context, without which no row is reaped.
         // If rows may have been reaped and the disk does not say when, any receipt up to now may have gone with them.
         let now_us = self.clock.now_us();
         let knows_removal_times = self.writes.removed_receipts.load(&*self.engine, now_us);

@@ -116,6 +116,7 @@ impl DataDirectory {
             Some(new) => new,
             None => NewEngine::create(&path, &old, options, &self.file(STARTS_FILE))?,
         };
+        // `fill` copies the remaining rows. The *ledger* has their count and checksum, and any damage that was found.
         let ledger = new.fill(&old, report)?;
 
         let engine = DiskEngine::open(&path, options)?;
@@ -169,6 +170,7 @@ impl DataDirectory {
             "the old engine is damaged: its readable rows were migrated, its files are kept, and the other replicas \
              will refill this node"
         );
+        // The node takes a new storage instance, and its reads do not count until it is refilled.
         self.declare_lost(None)?;
         Ok(DAMAGED_DIR)
     }

@@ -31,6 +31,7 @@ impl Table {
         };
 
         Box::new(entries_below(&part, to).flat_map(move |block_number| {
+            // The keys that the block may hold, which `read_block` reports as lost if the block is damaged.
             let bounds = || self.block_bounds(top, part_number, &part, block_number);
             match self.read_block(part.place(block_number), IoMode::Blocking, bounds) {
                 Ok(block) => rows_of_block(block, to),

@@ -3,6 +3,9 @@
 //! A loop that reads many keys would wait for the disk once for each. So `contents/prefetch.rs` first uses the methods
 //! here to find the blocks of all those keys, and passes them to [`request_blocks`], which has the kernel load them
 //! into its page cache in parallel. All this is only advice. Errors are ignored, because the real read reports them.
+//!
+//! A table's index has two levels. Its *top* is always in memory, and leads to the *parts*, which lead to the blocks of
+//! rows. The engine's own *block cache* holds only parts; rows are cached by the kernel.
 
 use std::ops::Range;
 

@@ -3,6 +3,9 @@
 //! The iterator keeps its position in three nested lists: the top of the table's index, the part of the index to which
 //! the current entry leads, and the block of rows to which the current entry of that part leads. It reads several
 //! blocks from the file at once ([`ReadAhead`]).
+//!
+//! Each entry of the index has the *place* (offset and length) of a block, and a key that is greater than all keys in
+//! that block. So `upper_bound(key)`, the first entry with a greater key, leads to the block that would have `key`.
 
 use bytes::Bytes;
 

@@ -3,6 +3,10 @@
 //!
 //! The samples are chosen by byte, not by row, because the estimate is about disk space. A row that is twice as large
 //! is twice as likely to be picked.
+//!
+//! The *reclaimer* is the background work that rewrites tables to free such space. A table's index has two levels: the
+//! *top* leads to the *parts*, which lead to the blocks of rows. Each part is stored after the blocks to which it
+//! leads.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;

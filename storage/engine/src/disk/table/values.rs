@@ -6,6 +6,9 @@
 //!
 //! A reader usually knows the position of the block from the reference in the object's row. If the value has since been
 //! rewritten into another table, the reader looks it up by its key instead.
+//!
+//! A block's position is called its *place*. The index has two levels: the *top* leads to the *parts*, which lead to
+//! the blocks. In both, `upper_bound(key)` finds the entry to follow: the first with a greater key.
 
 use bytes::Bytes;
 
@@ -30,6 +33,7 @@ impl Table {
         // The place may come from a reference instead of the index, so the table is not yet known to be readable.
         self.intact_content()?;
 
+        // The keys to report as lost if the block is damaged.
         let bounds = || KeyBounds { first: key.to_vec(), last: key.to_vec() };
         let block = self.read_block(place, mode, bounds)?;
 

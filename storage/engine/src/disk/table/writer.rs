@@ -148,6 +148,7 @@ impl TableWriter {
 
         let id = self.info.id;
         let filter_bits = if self.kind.has_filter() { Filter::build(&self.hashes) } else { Vec::new() };
+        // `seal` appends the bytes as a block with a checksum, and returns its position.
         let filter = seal(&filter_bits, Codec::Plain, id, self.written_bytes, &mut self.buffer);
         let top = self.top.finish(Codec::Plain, id, self.written_bytes, &mut self.buffer);
         self.buffer.extend_from_slice(&Footer { filter, top }.encode(id));

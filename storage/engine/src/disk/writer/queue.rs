@@ -61,6 +61,7 @@ impl DiskEngine {
         tracing::trace!(target: "rondo::step", "queue {bytes} bytes for the writer");
 
         // A batch that was built before a write failure may depend on the failed write (E6).
+        // The engine's generation counts these failures.
         if pending.generation != self.generation() {
             return Err(crate::stale());
         }
@@ -76,6 +77,7 @@ impl DiskEngine {
     /// Claims the disk space that a batch needs (E8), and sends the batch to the writer.
     fn send_with_claim(&self, pending: QueuedBatch) -> Result<(), EngineError> {
         let claim = pending.claim;
+        // A *claim* sets aside room for the batch in the log and in a table. It fails if the disk is too full.
         self.core.space.claim(claim)?;
 
         let Err(refused) = self.queue.try_send(Command::Batch(pending)) else { return Ok(()) };

@@ -5,6 +5,9 @@
 //! fall behind, the writer first pauses before each group of batches, and finally waits for them.
 //!
 //! Rows that are copied from other nodes may bypass the commit log. Only a flush makes these *copies* durable.
+//!
+//! A batch is *published* once readers can see it. `core.catalogue` lists the engine's current memtables and tables,
+//! and is unrelated to the cluster's catalogue.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -27,6 +30,7 @@ impl Writer {
             return Ok(());
         }
 
+        // `blocked_by` names the flush or merge that must be done before another set may wait for the flush.
         let waited = self.wait_while(Core::blocked_by)?;
         self.count_stall(waited);
         self.rotate_memtables();
@@ -44,6 +48,7 @@ impl Writer {
     }
 
     fn pause_if_merges_are_behind(&self) {
+        // The pause grows with the number of excess tables in level 0.
         let pause = self.core.pause();
         if !pause.is_zero() {
             std::thread::sleep(pause);
@@ -70,9 +75,11 @@ impl Writer {
         let waited_for_room = self.wait_while(Core::blocked_by)?;
         self.rotate_memtables();
 
+        // Wait until no set is left to flush.
         let waited_for_flush = self.wait_while(|core| flush_if_waiting(core, 1))?;
         self.count_stall(waited_for_room + waited_for_flush);
 
+        // The log continues after the sequence numbers of the copies, which are now in tables.
         self.log.skip_to(published);
         Ok(())
     }
@@ -98,6 +105,7 @@ impl Writer {
         // The engine's user may add a row that is flushed with these memtables (see `FlushObserver`).
         let published = self.published();
         if let Some(observer) = self.core.observer.get()
+            // `closed` tells the observer that these memtables take no more batches.
             && let Some(row) = observer.closed(published)
         {
             let snapshots = self.core.snapshots.lock();

@@ -61,6 +61,7 @@ struct Schedule {
 struct Losses {
     /// Changes when a write fails.
     engine_generation: u64,
+    /// The partitions that may lack writes until they are refilled.
     /// Changes when rows are lost.
     untrusted: Vec<PartitionId>,
 }
@@ -68,7 +69,7 @@ struct Losses {
 /// The count of one partition.
 pub(super) struct PartitionCounter {
     partition: PartitionId,
-    /// The buckets that had a quota when this count began.
+    /// The buckets that had a quota when this count began, each with its tracked sizes.
     tallies: Arc<Tallies>,
     /// The last row that `sums` includes.
     through: Option<Bytes>,
@@ -168,6 +169,8 @@ impl Schedule {
 impl Sizes<'_> {
     /// Counts the next page, if a count is due. Waits for the disk. After an error, the partition keeps its sizes until
     /// the next round.
+    /// The result says when to call again: at once (`Advanced`), a little later because earlier writes are still queued
+    /// (`Waiting`), or not for now (`Finished`).
     pub fn count(&self) -> Result<Rebuild, StoreError> {
         let core = self.core;
         let counter = &self.table.counter;
@@ -262,6 +265,7 @@ impl Sizes<'_> {
         let engine = &self.core.engine;
         let rows = engine.scan_summaries(from, to, PAGE_ROWS)?;
 
+        // A *head* is a row without its values and their metadata. The summary of a large row may contain one.
         // A summary without a head does not tell the length of its row, so the whole row has to be read below.
         let mut without_length = Vec::new();
         for (row, scanned) in &rows {

@@ -1,5 +1,8 @@
 //! Saves the sizes of the buckets with a quota in [`Keyspace::Meta`], and loads them at the next start. Otherwise a
 //! quota would not hold until the rows have been counted again, which takes hours on a large disk.
+//!
+//! A bucket's *tally* is its bytes in each partition. Its *footprint* is the number of entries on disk for each of its
+//! keys, from which the sizes were computed. A *second* is counted from the opening of the store.
 
 use std::sync::Arc;
 
@@ -47,6 +50,8 @@ impl SizeTable {
         Self {
             has_tallies: (!tallies.is_empty()).into(),
             tallies: ArcSwap::from_pointee(tallies),
+            // The stamp numbers the reports of sizes to other nodes. It begins above those of an earlier process, so
+            // that the first report has all buckets.
             stamp: now_us.into(),
             buckets_changed: now_us.into(),
             dropped: Mutex::default(),

@@ -54,6 +54,7 @@ impl NewEngine {
         if exists(path)?
             && let Ok(engine) = DiskEngine::open(path, options)
             && let Some(ledger) = Ledger::read(&engine)
+            // The fingerprint changes whenever the first release opens the old engine.
             && ledger.source == old.fingerprint()
             && engine.damage().is_empty()
         {
@@ -120,6 +121,8 @@ impl NewEngine {
             return;
         };
 
+        // The key had no entries before, so the change consists of all that the object needs. A *dead* row is one
+        // without a value, which waits to be reaped.
         let index = IndexChange { before: Some(IndexEntries::default()), after: IndexEntries::of(&object) };
         let mut writes = Batch::new();
         index.write(&row, &mut writes);
@@ -176,6 +179,7 @@ fn reported_disks(starts_file: &Path) -> Result<Bytes, DirectoryError> {
         read => read?.unwrap_or_default(),
     };
 
+    // The file does not say up to which sequence number a disk was durable, so that is 0.
     let disks: BTreeMap<_, _> =
         starts.into_iter().map(|(node, start)| (node, ReportedDisk { start, durable: 0 })).collect();
     Ok(serde_json::to_vec(&disks).expect("numbers have a JSON form").into())

@@ -17,7 +17,8 @@ const PAGE_ROWS: usize = 4_096;
 /// The progress of a migration.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Ledger {
-    /// The fingerprint of the old engine.
+    /// The fingerprint of the old engine: a number that changes if the first release opens it again. A migration
+    /// resumes only if it is unchanged.
     pub(super) source: u64,
     /// The last key that was copied, by keyspace.
     pub(super) after: [Bytes; 4],
