@@ -18,6 +18,7 @@ use crate::versions::{CausalContext, Citations, ETag, Round};
 #[derive(Clone, Debug, thiserror::Error, PartialEq)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum StoreError {
+    /// `context` and `citations` are what the client needs for a write that replaces the siblings.
     #[error(
         "{count} siblings would remain, which is more than {max} or too much data; write with the context to resolve \
          them"
@@ -48,20 +49,24 @@ pub enum StoreError {
          lead"
     )]
     UnknownTime,
+    /// The caller asked for a call that does not block. It repeats the call on a thread that may.
     #[error("the call would have to wait for the disk, which it must not; nothing was done")]
     NeedsDisk,
     #[error("the operation was planned with a topology too old or too new for its partition; nothing was done")]
     Moved,
     #[error("the bucket is fenced, or has another mode or generation here; nothing was written")]
     OtherGeneration,
+    /// A replica *promises* a round to the leader of a register, and then refuses the writes of earlier rounds.
     #[error("this node has promised the later round {}; nothing was written", .0.0)]
     Outvoted(Round),
     #[error("this node has not promised the leader's round yet; nothing was written")]
     NotPromised,
+    /// The lease of another leader may still last for this long, so this node cannot promise a new round yet.
     #[error("another node may lead for {} ms more; nothing was promised", .0.as_millis())]
     Leased(Duration),
     #[error("this node is not the key's current leader; it has promised round {}; nothing was written", .0.0)]
     NotLeader(Round),
+    /// A leader cannot rely on its own copy of a register until it has asked a majority for the key in its round.
     #[error("this node has not touched the key in its current round; ask a majority first")]
     FirstTouch { round: Round, digest: Option<u64> },
     #[error("it is unknown whether a majority has this version of the register; read the key instead")]
@@ -70,6 +75,8 @@ pub enum StoreError {
     OutcomeForgotten,
     #[error("a later line of the same batch has taken effect; nothing was written")]
     Overtaken,
+    /// The object has no write beyond those that every replica had seen, and this node is still copying the rows that
+    /// would show whether it was replaced.
     #[error("the object may have been replaced; this node cannot tell until it has copied the partition")]
     Late,
     #[error("the caller gave up while it waited for this node's disk; nothing was written")]

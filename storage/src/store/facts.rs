@@ -3,6 +3,10 @@
 //! The rules are pure functions, so the store has to supply whatever else they need: the time, counters for new dots,
 //! the stable context, and what the cluster version allows. A write builds a [`KeyKnowledge`] for that while it holds
 //! the key's lock. If the rules refuse the write, [`Counters::refused`] turns the refusal into the store's error.
+//!
+//! The rules get the plain values as `Facts`, and ask for the others through the trait `Node`. Some of those concern
+//! retries: a row recognises a retry by its receipts, so the rules must know which receipts may have gone with an
+//! earlier row of the key.
 
 use super::partitions::stable::KeyContexts;
 use super::reclaim::removed_receipts::Removal;
@@ -16,17 +20,21 @@ pub(super) struct KeyKnowledge<'a> {
     store: &'a StoreCore,
     serving: &'a ServingState,
     key: &'a Key,
+    /// The key's stable context. While the partition is being copied or refilled, also the `expected` context, which
+    /// will hold afterwards.
     contexts: KeyContexts,
 }
 
 impl<'a> KeyKnowledge<'a> {
-    /// Call it while the key is locked, and after its row was read (S7).
+    /// Call it while the key is locked, and after its row was read. If the row was reaped, the stable context then
+    /// covers it (S7).
     pub(super) fn of(store: &'a StoreCore, key: &'a Key) -> Result<Self, StoreError> {
         let serving = store.serving()?;
         Ok(Self { store, serving, key, contexts: serving.stable.with_expected(key) })
     }
 
-    /// The facts for a write of this session's instance at this time.
+    /// The facts for a write at this time. `session` names the storage instance of the write's dot, and the counter
+    /// above which the row has all of that instance's writes (`knows_after`).
     pub(super) fn facts(&self, session: Session, now_us: u64) -> Facts<'_> {
         Facts {
             now_us,
@@ -43,6 +51,7 @@ impl<'a> KeyKnowledge<'a> {
 }
 
 impl Node for KeyKnowledge<'_> {
+    /// A counter for a new dot, higher than `above` and than all earlier ones. `None` if none is left.
     fn next_counter(&self, above: u64, now_us: u64) -> Option<u64> {
         // If the partition is lost later, this instance must be replaced, or its dots would cover the lost write (S2).
         let partition = self.serving.trees.partitions().partition_of(self.key.token());
@@ -51,18 +60,23 @@ impl Node for KeyKnowledge<'_> {
         self.store.dots.next_counter(above, now_us)
     }
 
+    /// The time from which a TTL counts. It is later than `now_us` while the members disagree on the time.
     fn ttl_begins_us(&self, now_us: u64) -> u64 {
         self.store.clock.latest_us(now_us)
     }
 
+    /// A time that no member's clock has passed.
     fn fastest_us(&self, now_us: u64) -> u64 {
         self.store.clock.fastest_us().max(now_us)
     }
 
+    /// Whether this node keeps a hint in the key's partition, which means that a replica is missing writes.
     fn keeps_hints(&self) -> bool {
         self.store.keeps_hints(self.key)
     }
 
+    /// The time before which receipts may have gone with an earlier row of the key, because it was reaped or the bucket
+    /// was converted. The caller knows that no receipt from `reapable_us` or later was reaped.
     fn removed_until_us(&self, reapable_us: u64) -> u64 {
         let removed_receipts = &self.store.writes.removed_receipts;
         let reaped_here_us = removed_receipts.until_us(self.key, Removal::Reaped);
@@ -80,10 +94,12 @@ impl Node for KeyKnowledge<'_> {
         generation_ended_us.max(widened_us).max(reaped_us)
     }
 
+    /// The size of a key's values up to which the node has the memory for further siblings.
     fn siblings_bytes_max(&self) -> usize {
         self.store.siblings.bytes_max()
     }
 
+    /// Whether the key is known to have had this request before its bucket changed its mode.
     fn has_ended_request(&self, id: u64) -> bool {
         self.store.writes.removed_receipts.has_ended_request(self.key, id, || self.store.clock.now_us())
     }

@@ -26,7 +26,8 @@ impl ClusterFeatures {
         self.has_exact_writes.load(Ordering::Relaxed)
     }
 
-    /// Whether a receipt may record that its fallback may have forgotten an earlier attempt (cluster version 11).
+    /// Whether a receipt may record that its fallback may have forgotten an earlier attempt (cluster version 11). A
+    /// fallback removes its writes once it has delivered them, so it cannot always recognise a retry.
     pub(super) fn has_fallback_receipts(&self) -> bool {
         self.has_fallback_receipts.load(Ordering::Relaxed)
     }

@@ -14,6 +14,9 @@
 //! This file creates the entries for a write. A write only adds its entry, so that it need not read the disk; `upkeep`
 //! removes the key's earlier entries later. `entries` defines the rows, `ledger` assigns the stamps, `page` serves
 //! readers, and `origins` finds the stamps of rows that move to another node.
+//!
+//! The feed also delays reaping. A deleted or expired (*dead*) row stays while the feed retains its change, because a
+//! new replica learns of that change only by copying the row.
 
 mod entries;
 mod ledger;
@@ -60,6 +63,7 @@ pub struct FeedStart {
 /// How far apart the stamps of one acknowledged write may be on the replicas that acknowledged it, in µs. `keep` is the
 /// bucket's `keep_changes`.
 pub fn write_span_us(keep: Ttl) -> u64 {
+    // An expiry time counted from 0 is the length of the retention.
     let keep_us = keep.after(0);
     WRITE_SPAN_US_MAX.min(keep_us / 2)
 }
@@ -78,7 +82,7 @@ pub(super) fn last_change_us(object: &Object) -> Option<u64> {
     object.siblings.iter().map(|sibling| sibling.metadata.modified_us.max(sibling.metadata.expires_us)).max()
 }
 
-/// The change feed on this disk (S11).
+/// A handle for the change feed on this disk. Its other methods are in `ledger`, `origins` and `page`.
 pub struct ChangeFeed<'a> {
     core: &'a std::sync::Arc<StoreCore>,
 }
@@ -104,11 +108,15 @@ impl Store {
 
 impl StoreCore {
     /// Returns the feed's rows for the batch that stores `envelope`, which is empty if the key's row is being removed.
+    /// `replaced` is the row that was there before. `cause` says whether a client wrote the key, the row is a copy from
+    /// another replica, or the store changed it by itself (`Upkeep`), as in reaping.
     ///
-    /// The bucket must have a feed. The write must already count as in flight, so that a page waits for it (S11).
+    /// The bucket must have a feed. The write must already count as in flight, that is, as begun and not yet stored, so
+    /// that a page waits for it (S11).
     pub(super) fn feed_change(&self, key: &Key, envelope: &Bytes, replaced: ReplacedRow, cause: Cause) -> Vec<Write> {
         let entries = BucketEntries::of(key.bucket());
         if envelope.is_empty() {
+            // The arrival row has the stamp with which the key's row moved here, if it did.
             return vec![entries::delete(entries.arrival_row(key.key().as_bytes()))];
         }
 
@@ -124,7 +132,8 @@ impl StoreCore {
             Cause::Write => as_new_write(object),
             Cause::Copy(_) if mutant("keeps no changes of copies") => Vec::new(),
 
-            // The source has not said when the key last changed.
+            // The source has not said when the key last changed. The mark tells readers that the partition has such
+            // copies.
             Cause::Copy(None) => vec![
                 entries.put_change(EntryKind::Copy, stamp, key.key(), object, None),
                 entries.put_copy_mark(stamp, partitions.partition_of(key.token())),
@@ -146,8 +155,9 @@ impl StoreCore {
         Ok(self.serving()?.trees.partitions())
     }
 
-    /// See [`ChangeFeed::keeps_row`].
+    /// Whether the stable context allows this row to be reaped, but the feed still needs it.
     pub(super) fn keeps_settled_row(&self, key: &Key, object: &Object) -> bool {
+        // A bucket's gate holds the rule in force: the bucket's properties as the store sees them.
         let has_feed = self.buckets.gate(key.bucket()).rule.keep_changes.is_some();
         let Some(serving) = self.serving.get() else { return false };
         if !has_feed {

@@ -16,6 +16,9 @@
 //! - **H4** A hint is removed only if it still is the version that its target has acknowledged.
 //! - **H5** [`Hints::oldest`] is never later than the time of the oldest hint that may exist, including hints that are
 //!   being removed. A tombstone may be removed only if no older hint exists.
+//!
+//! A new hint is first *admitted*, which counts it in the ledger, and then queued for the engine. A write for which no
+//! hint can be kept is noted as an *omission*, and left to anti-entropy.
 
 mod account;
 mod ledger;
@@ -98,7 +101,8 @@ pub(super) fn parts_of(row: &Bytes, value: &Bytes) -> Option<(NodeId, Key, Bytes
 impl Hints<'_> {
     /// Coordinates a write as a fallback while no replica can be reached. The write is stored only as a hint for each
     /// node in `targets`. A write with a condition is refused, because a condition refers to the data of the replicas.
-    /// For `planned` and `claim`, see [`Store::update`](crate::store::Store::update).
+    /// `planned` is the epoch of the topology with which the coordinator chose the replicas. `claim` is called before
+    /// anything is written. It returns the callback for the result, or `None` if the caller has given up.
     pub fn update(
         &self,
         key: &Key,
@@ -114,6 +118,9 @@ impl Hints<'_> {
             return Err(StoreError::Distrusted);
         }
 
+        // `access` holds the key's lock, which the keys of one *stripe* share. Its `gate` is the bucket's rule, and
+        // refuses a value of the wrong kind (plain or document), a client's write during a conversion, and a bucket
+        // that is not eventual.
         let access = core.access(key, planned, IoMode::Blocking)?;
         access.room.set(room);
         access.gate.check_kind(change)?;
@@ -133,6 +140,8 @@ impl Hints<'_> {
         let findings = Findings { is_final: true, ..change.findings.clone() };
         let change = &Change { findings, ..change.clone() };
 
+        // A fallback makes dots under a separate storage instance. The argument is the counter up to which its own
+        // writes may have left the hints.
         let fallback_session = access.session.for_fallback(access.stripe.hints_forgotten_upto());
         let knowledge = KeyKnowledge::of(core, key)?;
         let facts = knowledge.facts(fallback_session, core.clock.now_us());
@@ -143,6 +152,7 @@ impl Hints<'_> {
         updated.hinted = u8::try_from(rows.len()).unwrap_or(u8::MAX);
         core.queue_hints(access, key, rows, change.durability, done)?;
 
+        // `tell` reports to the simulator's checkers, and does nothing in production.
         tell(|| hinted);
         tell(|| (key.clone(), change.clone(), updated.clone()));
         add_one(&core.counters.updates);
@@ -150,8 +160,7 @@ impl Hints<'_> {
     }
 
     /// Stores an envelope as a hint for a node that could not be reached, merged with the existing hint for the key
-    /// (H2). Returns [`StoreError::HintsFull`] if there is no room (H3). For `claim`, see
-    /// [`Store::update`](crate::store::Store::update).
+    /// (H2). Returns [`StoreError::HintsFull`] if there is no room (H3). `claim` is as in `update`.
     pub fn keep(
         &self,
         target: NodeId,
@@ -187,8 +196,8 @@ impl Hints<'_> {
     }
 
     /// Whether a coordinator may keep a hint of a write that it has stored itself. No client waits for such a hint, so
-    /// it must fit into the disk's room for copies. Otherwise the write is left to anti-entropy. Does not wait for the
-    /// disk.
+    /// it must fit into the disk's room for copies, which ends earlier than the room for clients' writes. Otherwise the
+    /// write is left to anti-entropy. Does not wait for the disk.
     pub fn admit_missed_write(&self, target: NodeId, envelope: &Bytes) -> bool {
         self.core.admit_missed_write(target, envelope)
     }
@@ -288,7 +297,7 @@ impl StoreCore {
         Ok(rows)
     }
 
-    /// See [`Hints::admit_missed_write`].
+    /// Takes room for the hint from the disk's room for copies. If there is none, notes an omission and returns false.
     fn admit_missed_write(&self, target: NodeId, envelope: &Bytes) -> bool {
         if self.writes.guard.copies.take(envelope.len()) {
             return true;
@@ -321,7 +330,7 @@ impl StoreCore {
             };
 
             // The new hint will replace one from an ended generation of the bucket. The old hint's values may have been
-            // acknowledged, so they are kept as a late write (S10).
+            // acknowledged, so they are set aside as a *late write*, which changes no row (S10).
             if let Some(hint) = &hint
                 && access.gate.has_ended(&hint.object)
             {

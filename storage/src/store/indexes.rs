@@ -2,7 +2,8 @@
 //! [`index`](crate::index) decides what an object has in an index.
 //!
 //! An index consists of *entries*, engine rows that are sorted by the values of the indexed fields and name a key. They
-//! are in [`Keyspace::Names`], before the names of all buckets, and are written in the same batch as the key's row.
+//! are in [`Keyspace::Names`], before the *names* (the rows by which listings find keys), and are written in the same
+//! batch as the key's row.
 //!
 //! Each index also has a row with its [`Progress`]. That row, not the catalogue, decides whether writes update the
 //! entries. Otherwise a query could be served from an index that lacks entries, which X5 forbids:
@@ -13,6 +14,9 @@
 //!
 //! `entries` computes what a write changes, `upkeep` builds and removes indexes, and `departures` remembers the entries
 //! that recent writes have replaced, for running queries.
+//!
+//! An index goes through *phases*, from `Clearing`, which removes the entries of an earlier build, to `Ready`, in which
+//! it serves queries. Damage to objects or entries sends it back to `Clearing`.
 
 mod departures;
 mod entries;
@@ -47,7 +51,7 @@ pub(super) struct LocalIndexes {
     maintained: ArcSwap<HashMap<String, Arc<[MaintainedIndex]>>>,
     /// Whether `maintained` has any index. It saves a look-up for each write on a node without indexes.
     maintains_any: AtomicBool,
-    /// See [`are_lean`](Self::are_lean).
+    /// Whether the cluster version allows the newer form of entries that [`are_lean`](Self::are_lean) describes.
     are_lean: AtomicBool,
     /// The entries that keys have recently lost. Writes add to them, and queries read them.
     pub(super) departures: Departures,
@@ -72,7 +76,8 @@ pub(super) struct ReadyProof {
 }
 
 impl LocalIndexes {
-    /// The result has no indexes until [`load`](Self::load) is called. `now` is the time of the steady clock.
+    /// The result has no indexes until [`load`](Self::load) is called. `now` is the time of the steady clock, which
+    /// never jumps.
     pub(super) fn new(now: Duration) -> Self {
         Self {
             table: Mutex::default(),

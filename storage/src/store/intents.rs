@@ -40,8 +40,8 @@ impl Registers<'_> {
     }
 
     /// A number that changes whenever this disk stores the intent of a transaction that may change keys, unlike one
-    /// that only reads or checks them. `None` if the disk has never stored one. A backup compares the marks from before
-    /// and after its copy. Waits for the disk.
+    /// that only reads or checks them. `None` if the disk has never stored one. A backup compares this number, the
+    /// *mark*, from before and after its copy, to learn whether such a transaction ran meanwhile. Waits for the disk.
     pub fn mark(&self) -> Result<Option<u64>, StoreError> {
         let row = self.core.engine.get(Keyspace::Meta, MARK_ROW)?;
         Ok(row.and_then(|row| row.first_chunk().copied()).map(u64::from_le_bytes))
@@ -49,6 +49,8 @@ impl Registers<'_> {
 
     /// Whether the key now has the intent of a transaction that may change keys. Waits for the disk.
     pub fn has_changing_intent(&self, key: &Key) -> Result<bool, StoreError> {
+        // Locks the key. `Epoch::ANY` marks work that was planned with no topology, and so is never refused as
+        // outdated.
         let access = self.core.access(key, Epoch::ANY, IoMode::Blocking)?;
         let stored = self.core.stored_state(&access, key, IoMode::Blocking)?;
 
@@ -65,6 +67,7 @@ impl Registers<'_> {
         };
 
         let access = self.core.access(&key, Epoch::ANY, IoMode::Blocking)?;
+        // A row from before the bucket last changed its mode (`has_ended`) does not count.
         let lock = match self.core.stored_state(&access, &key, IoMode::Blocking)? {
             StoredState::Found { object, .. } if !access.gate.has_ended(&object) => {
                 object.intent().map(|intent| intent.lock.clone())

@@ -10,6 +10,13 @@
 //!
 //! `selection` describes what is listed, `names` walks the index, and `reader` reads the objects. `nominations` and
 //! `departed` serve only queries, and `hinted` lists the hints of a fallback.
+//!
+//! A query has two further concerns. An index entry can be outdated, or be one of many for the same key, so
+//! `Nominations` decides which entries put their key into the page. And a write can move a key into a part of the index
+//! that the query has passed, so a page also names such *departed* keys.
+//!
+//! Instead of a page, a replica can return only the page's digest, for the coordinator to compare. `planned` is the
+//! epoch of the topology with which the coordinator chose the replicas.
 
 mod departed;
 mod hinted;
@@ -80,7 +87,8 @@ pub struct ListPage {
     pub skips: Vec<String>,
     /// The state of the index, for a search.
     pub index: Option<IndexState>,
-    /// The keys that writes have recently moved out of the page, for a search that [looks back](Search::look_back).
+    /// The keys that writes have recently moved out of the page, for a search that [looks back](Search::look_back),
+    /// that is, asks for the moves within a given time.
     pub departed: Option<Departed>,
 }
 

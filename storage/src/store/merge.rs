@@ -6,6 +6,14 @@
 //!
 //! Often the replica already has everything in the envelope. It then writes nothing, but acknowledges only once the
 //! stored object is as durable as the sender has asked for ([`StoreCore::wait_for`]).
+//!
+//! The `Sender` decides which rules apply. `Source` is the replica from which this node copies a partition, `Leader` is
+//! the leader of a register, `Witness` is a node that knows that a majority has the version, and `Any` is every other
+//! sender.
+//!
+//! A merge must also fit on the disk. The *reserve* is free space that ordinary writes leave alone, but that deletes
+//! and the outcomes of transactions may use. Repairs and transfers (*copies*) stop well before it, to leave room for
+//! clients.
 
 mod merged_object;
 
@@ -40,7 +48,8 @@ use merged_object::{MergeEffect, MergedObject, OldRow};
 #[derive(Clone, Copy)]
 pub(super) struct MergeSource {
     pub(super) sender: Sender,
-    /// Counts only for a copied row. For other rows, the cause follows from what the merge changes.
+    /// What watches and the change feed are told. Counts only for a copied row. For other rows, the cause follows from
+    /// what the merge changes.
     pub(super) cause: Cause,
     pub(super) space: UsableSpace,
 }
@@ -59,9 +68,10 @@ pub(super) enum UsableSpace {
 impl Store {
     /// Performs a replica's write: merges an envelope into the stored object. A damaged row is replaced. Versions that
     /// this replica has seen and that were replaced since are dropped (S7). A new version of a register is refused as
-    /// [`StoreError::Undecided`]: only its leader can tell whether it is valid. See [`update`](Self::update) for
-    /// `planned` and `claim`. `claim` receives the stored values that are [concurrent](Object::concurrent_with) with
-    /// the envelope.
+    /// [`StoreError::Undecided`]: only its leader can tell whether it is valid. `planned` is the epoch of the topology
+    /// with which the coordinator chose the replicas. `mode` says whether the call may wait for the disk. `claim`
+    /// returns the callback for the result, or `None` if the caller has given up. It receives the stored values that
+    /// are [concurrent](Object::concurrent_with) with the envelope.
     pub fn merge(
         &self,
         key: &Key,
@@ -117,7 +127,8 @@ impl Store {
         self.merge_moved(key, incoming, None, durability, done)
     }
 
-    /// Like [`merge_copy`](Self::merge_copy). With an origin, the row keeps its position in the change feed.
+    /// Like [`merge_copy`](Self::merge_copy). With an origin, which says when the row last changed on the source, the
+    /// row keeps its position in the change feed.
     pub fn merge_moved(
         &self,
         key: &Key,
@@ -182,10 +193,13 @@ impl StoreCore {
 
         let needed = source.space.needed_for(&object);
         let (access, state) = self.admit_merge(key, &object, source.sender, needed, planned, mode)?;
+        // A call that must not block is refused if it would have to parse much JSON.
         self.recovery.troubled.check_json(&access, key, &state, WriteInput::Envelope(incoming), mode)?;
 
         // An object from before the bucket changed its mode changes no row (S10).
         if access.gate.has_ended(&object) {
+            // Its receipts are noted, so that retries are still recognised, and its values are set aside as a late
+            // write.
             self.note_removal(&access, key, &object, Removal::Ended)?;
             let done = claim(None).ok_or(StoreError::GivenUp)?;
             self.keep_late_write(&access, key, &object, done)?;
@@ -194,6 +208,7 @@ impl StoreCore {
 
         self.check_leader(key, source.sender)?;
         let is_register = access.gate.is_register(&object);
+        // `stable` covers the writes that every replica has seen. `expected` will do so after a copy that is under way.
         let contexts = &self.serving()?.stable;
         let KeyContexts { stable, expected } = contexts.with_expected(key);
 
@@ -248,6 +263,7 @@ impl StoreCore {
         }
 
         self.commit_merged(access, key, merged, durability, cause, done)?;
+        // If this node is not a replica of the key, anti-entropy must learn that it has the row.
         contexts.note_merge(key);
         add_one(&self.counters.merges);
         Ok(MergeOutcome::Queued)
@@ -311,6 +327,8 @@ impl StoreCore {
             self.record_lost_row(key)?;
         }
 
+        // In a partition that has lost writes, the stored index entries may belong to a newer row than the one read, so
+        // they count as unknown.
         index.forget_unless(self.recovery.eligibility.covers(key.token()));
         let row = QueuedRow { replaced, object, durability, hints: SmallVec::new(), index, cause };
         self.commit(access, key, row, done)
@@ -328,6 +346,7 @@ impl StoreCore {
         if incoming.register().is_none() {
             return Cause::Write;
         }
+        // A register's appearance is what clients can observe of it. A version that leaves it the same is upkeep.
         match held {
             StoredState::Nothing => Cause::of_register(Appearance::default(), incoming.appearance()),
             StoredState::Found { object, .. } | StoredState::Head(Head { object, .. }) => {

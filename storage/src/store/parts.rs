@@ -2,6 +2,8 @@
 //!
 //! A handle only borrows from the [`Store`], so callers create one for each call. This file defines the handles. Their
 //! methods are in the module of each subject, such as `hints.rs` for [`Hints`].
+//!
+//! `core` is the state that all parts of the store share.
 
 use std::sync::Arc;
 
@@ -18,7 +20,8 @@ pub struct Hints<'a> {
     pub(super) core: &'a Arc<StoreCore>,
 }
 
-/// The keys of linearizable buckets, with their promises, leaders and leases (S8).
+/// The keys of linearizable buckets, with their leaders and leases, and this node's promises to refuse the writes of
+/// earlier rounds (S8).
 pub struct Registers<'a> {
     pub(super) leases: &'a rounds::Leases,
     pub(super) latest: &'a rounds::LatestVersions,
@@ -54,7 +57,8 @@ pub struct Partitions<'a> {
     pub(super) core: &'a Arc<StoreCore>,
 }
 
-/// The buckets on this disk: their names, rules and late writes (S10).
+/// The buckets on this disk: their names, their rules (the properties that the store enforces), and their late writes
+/// (values that arrived after the bucket had changed its mode, S10).
 pub struct Buckets<'a> {
     pub(super) sweep: &'a Sweep,
     pub(super) core: &'a Arc<StoreCore>,

@@ -7,6 +7,10 @@
 //! 3. The node refills them from the other replicas, and then calls [`Recovery::trust`].
 //!
 //! What can be repaired from this disk alone is repaired in the background ([`rebuild`]).
+//!
+//! A partition's *sync status* on a node is, from best to worst: `Complete` if the node has every write that it
+//! acknowledged; `Recovered` if it may lack some, and has read all that is left on its disk; `Recovering` if it has yet
+//! to read a *quarantined* engine, a damaged one that was moved aside at the start.
 
 pub(super) mod backoff;
 pub(super) mod damage;
@@ -74,6 +78,8 @@ impl Recovery<'_> {
             self.store.change_feed().note_gap_of_unknown_buckets();
         }
 
+        // The closure stores the partitions that remain untrusted. Then the stable contexts, which were suspended while
+        // rows were missing, come into force again.
         self.core.recovery.eligibility.add(&refilled, |untrusted| self.core.save_untrusted(untrusted))?;
         Stability { core: self.core }.accept_copies(&refilled);
         Ok(())

@@ -13,9 +13,11 @@ impl Store {
         self.core.engine.get(Keyspace::Meta, &note_row(name))
     }
 
-    /// Writes such a record, with an fsync.
+    /// Queues the write of such a record, with an fsync. `done` receives the result.
     pub fn put_meta(&self, name: &str, value: Bytes, done: WriteCallback) -> Result<(), EngineError> {
         let row = Write { keyspace: Keyspace::Meta, key: note_row(name), value: Some(value) };
+        // The engine refuses a batch of an older generation, a number that rises with each failed write. This write
+        // builds on no other, so it takes the current one.
         self.core.engine.submit(self.core.engine.generation(), SmallVec::from([row]), Durability::Fsync, done)
     }
 }

@@ -92,6 +92,7 @@ impl OldDisks {
 
     /// Whether one of the disks has stored a part of a transaction, or cannot tell.
     pub fn have_seen_transactions(&self) -> bool {
+        // `MARK_ROW` exists once the disk has stored the intent of a transaction that may change keys.
         self.disks.iter().any(|disk| !matches!(disk.engine.get(Keyspace::Meta, MARK_ROW), Ok(None)))
     }
 
@@ -128,6 +129,7 @@ fn cluster_of(path: &Path) -> Result<u128, DirectoryError> {
 impl Disk {
     fn open(path: PathBuf, skips_damage: bool) -> Result<Self, DirectoryError> {
         let lock = lock(&path)?;
+        // `summarize` makes the short description that the engine stores beside each large value.
         let engine = DiskEngine::open_with_summaries(&path.join(ENGINE_DIR), &EngineOptions::default(), summarize)?;
 
         // The replay of the commit log is only needed to restore Merkle trees.
@@ -145,7 +147,8 @@ impl Disk {
                 return Ok(scanned?);
             }
 
-            // Once the engine has given up a damaged range, a scan can pass it. So a failed scan is tried again.
+            // To give up a damaged range is to let the engine drop the rows in it that it cannot read. A scan can then
+            // pass the range. So a failed scan is tried again.
             self.note_damage()?;
             for damage in &damaged_ranges {
                 self.engine.give_up(damage);
@@ -211,6 +214,7 @@ impl<'a> Cursor<'a> {
         {
             let mut rows = self.disk.scan(self.keyspace, &from, PAGE_ROWS)?;
             rows.retain(|(row, _)| row.starts_with(&self.prefix));
+            // Appending a zero byte gives the smallest row key after the last one.
             self.from = rows.last().map(|(last, _)| [last, &[0][..]].concat());
 
             for (row, value) in rows {

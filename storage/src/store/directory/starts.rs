@@ -116,7 +116,7 @@ impl StartHistory {
         }
     }
 
-    /// Records that this start serves as this instance.
+    /// Records that this start begins to serve, under this storage instance.
     pub fn serve(&mut self, verdict: StartVerdict, instance: ActorId) {
         match verdict {
             StartVerdict::Confirmed | StartVerdict::Unconfirmed => {
@@ -135,6 +135,7 @@ impl StartHistory {
     /// remembers the lost writes.
     pub(in crate::store) fn admit_loss(&mut self) {
         for entry in &mut self.entries {
+            // No reported sequence number is higher, so `lacks_writes_of` finds nothing missing.
             entry.since = u64::MAX;
         }
     }

@@ -12,6 +12,10 @@
 //!
 //! A stamp is the time at which this disk stored the change, in µs since 1970. It is big-endian in a row key, so each
 //! kind of entry is sorted by time.
+//!
+//! An entry of a *copy* is for a row that came from another replica, without the time of its last change. `upkeep` is
+//! the background job that removes a key's earlier entries. A bucket's *record* says how far that job has come, and
+//! from which stamp on the entries are complete.
 
 use bytes::Bytes;
 use rondo_ring::PartitionId;
@@ -22,7 +26,7 @@ use crate::versions::Object;
 
 /// The first byte of all rows of the feed. No bucket name begins with it.
 const FIRST_BYTE: u8 = 2;
-/// The row of the [`Ledger`](super::Ledger). It comes before the rows of all buckets.
+/// The row of the [`Ledger`](super::Ledger), which assigns the stamps. It comes before the rows of all buckets.
 pub(super) const LEDGER_ROW: &[u8] = &[FIRST_BYTE, 0];
 /// Where the rows of the buckets begin (inclusive).
 pub(super) const BUCKETS_START: &[u8] = &[FIRST_BYTE, 1];

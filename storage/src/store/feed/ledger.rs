@@ -13,6 +13,10 @@
 //!
 //! A *period* is the time from when a bucket's `keep_changes` is turned on until it is turned off. It is identified by
 //! its beginning, `began_us`.
+//!
+//! A bucket's *rule* is its properties as the store sees them. The rules are *decided* once they come from the voters;
+//! until then, a bucket that seems to have no feed may have one. Readers fetch the entries in *pages*, and an *event
+//! id* is the position from which a client resumes its watch. `upkeep` is the background job that removes entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -42,7 +46,7 @@ pub(in crate::store) struct Ledger {
     last_stamp: AtomicU64,
     /// Whether this disk has ever assigned a stamp, as far as it knows.
     has_stamps: AtomicBool,
-    /// The number of calls of [`stamp_soon_after`](Self::stamp_soon_after).
+    /// The number of calls of [`stamp_soon_after`](Self::stamp_soon_after), which uses it to make its results differ.
     estimates: AtomicU64,
     /// The values that expired before this time, in µs since 1970, have their entries.
     pub(super) expiries_noted_us: AtomicU64,
@@ -305,6 +309,7 @@ impl ChangeFeed<'_> {
         if rules.are_decided {
             state.gaps.retain(|bucket, stamp| {
                 let Some(rule) = rules.by_bucket.get(bucket) else { return false };
+                // The rule covers a gap once it says that the changes up to that stamp may be gone.
                 rule.keep_changes.is_some() && rule.feed_start.after_us < *stamp
             });
         }

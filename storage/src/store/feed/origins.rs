@@ -8,6 +8,10 @@
 //!
 //! Entries are sorted by stamp, not by key, so the source looks in two places. For the entries that `upkeep` has
 //! *tidied*, a separate row for each key has the latest stamp. The newer entries have to be scanned.
+//!
+//! A key can also have changed without an entry: if entries were lost, or if its row was copied here without an origin.
+//! Such a copy leaves a *mark* for its partition. The source then estimates a stamp from the time of the loss or the
+//! mark.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::Ordering;
@@ -52,6 +56,8 @@ impl Origin {
 
         // The source's stamp covers only earlier expiries, and the receiver notes only those that are still to come.
         // An expiry in between would get no entry. The range excludes 0, which means that a value has no TTL.
+        // An expiry is *noted* when a background job adds its entry. `SETTLED_US` is the time that an entry may need to
+        // leave the engine's queue.
         let unnoted = self.noted_us.max(1)..=now_us.saturating_add(SETTLED_US);
         if object.siblings.iter().any(|sibling| unnoted.contains(&sibling.metadata.expires_us)) {
             return None;
@@ -97,6 +103,7 @@ impl ChangeFeed<'_> {
         let entries = BucketEntries::of(bucket);
         let rule = self.core.buckets.gate(bucket).rule;
         let keep = rule.keep_changes.ok_or(StoreError::OtherGeneration)?;
+        // The bucket's record says from which stamp on its entries are complete (`since`), and how far they are tidied.
         let record = ledger.state.lock().record(self.core, bucket, rule.feed_start.began_us)?;
 
         // While a batch of `upkeep` is queued, the record in memory says that more is tidied than the engine shows.
@@ -106,6 +113,7 @@ impl ChangeFeed<'_> {
 
         // Every disk needs a few seconds to begin the feed, and no event id is given out before enough disks have. So
         // the changes before `record.since` only matter if this disk began much later.
+        // `write_span_us` is how far apart the stamps of one write may be on its replicas.
         let began_late = record.since > rule.feed_start.after_us.saturating_add(write_span_us(keep));
         let missed_upto = if began_late { record.since } else { 0 };
         let lost_upto = ledger.state.lock().stamps.damaged_upto.max(missed_upto);
@@ -133,6 +141,7 @@ impl BucketState {
         let rule = self.gate(key.bucket()).rule;
 
         // A change from before the beginning of the feed needs no entry.
+        // Changes up to the horizon are too old to be kept.
         let horizon = rule.keep_changes.map_or(0, |keep| horizon_us(keep, clock.now_us()));
         if stamp <= horizon.max(rule.feed_start.after_us) {
             return Vec::new();
@@ -195,6 +204,7 @@ fn search_untidied(
         }
 
         let Some((last, _)) = rows.last() else { return Ok(()) };
+        // Appending a zero byte gives the smallest row key after the last one.
         from = [last, &[0][..]].concat().into();
     }
     Err(StoreError::GivenUp)

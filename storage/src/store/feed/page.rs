@@ -6,6 +6,14 @@
 //! 1. [`ChangeFeed::promise`] takes a new stamp, and queues a durable promise that all later stamps are higher.
 //! 2. The caller waits for the writes in flight. They include that promise, and every write with a lower stamp.
 //! 3. [`ChangeFeed::page`] reads the entries.
+//!
+//! A write is *in flight* from before it reads its row until the engine has stored or failed it. The *ledger* assigns
+//! the stamps and stores the promise. It also has a *record* for each bucket, which says from which stamp on the
+//! entries are complete.
+//!
+//! A page also says what it may lack: old or lost entries, partitions in which this disk may have missed writes, and
+//! *copies*. Those are rows that came from another replica without the time of their last change. They have entries of
+//! their own kind, which are read only on request.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +40,7 @@ pub(super) const MARKS_MAX: usize = 16 << 10;
 pub struct FeedRequest {
     /// The name of the bucket.
     pub bucket: String,
-    /// [`FeedStart::began_us`](super::FeedStart::began_us). A disk that knows a different time refuses the request.
+    /// When the bucket's feed was turned on, in µs since 1970. A disk that knows a different time refuses the request.
     pub began_us: u64,
     /// The page begins after this stamp.
     pub after: u64,
@@ -86,7 +94,8 @@ pub struct Promise {
     pub earlier: EarlierWrites,
     /// The promised stamp.
     upto: u64,
-    /// The engine's generation when the promise was queued. If it has changed, the promise may not be on disk.
+    /// The engine's generation when the promise was queued. Every failed write raises it. If it has changed, the
+    /// promise may not be on disk.
     generation: u64,
 }
 
@@ -123,6 +132,7 @@ impl ChangeFeed<'_> {
 
         let is_far_behind = request.agreed > ledger.last_stamp().max(now_us).saturating_add(DRIFT_US_MAX);
         if is_far_behind {
+            // Readers may have passed this disk's earlier entries without reading them, so those count as lost.
             state.skip_to(request.agreed);
         }
 
@@ -185,7 +195,8 @@ impl ChangeFeed<'_> {
         }
     }
 
-    /// See [`FeedPage::untrusted`]. Fails if the feed's own rows are damaged.
+    /// The partitions in which this disk may lack writes, or that have moved since the request was planned. Fails if
+    /// the feed's own rows are damaged.
     fn untrusted_partitions(&self, request: &FeedRequest) -> Result<Vec<PartitionId>, StoreError> {
         if self.core.engine.damage().iter().any(entries::are_hit_by) {
             return Err(StoreError::Damaged);
@@ -199,7 +210,7 @@ impl ChangeFeed<'_> {
         Ok((0..partitions.get()).map(PartitionId).filter(|partition| !is_trusted(partition)).collect())
     }
 
-    /// See [`FeedPage::copied`].
+    /// The partitions that may have received copies after the request's stamp, according to their marks.
     fn copied_partitions(&self, request: &FeedRequest) -> Result<Vec<PartitionId>, StoreError> {
         let entries = BucketEntries::of(&request.bucket);
         let partitions = self.core.partitions()?;

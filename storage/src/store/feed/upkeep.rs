@@ -5,6 +5,13 @@
 //! - [`NoteExpiries`] adds an entry when a value expires, since no write does that.
 //! - [`Tidy`] removes entries: those that a later entry of the same key has replaced, those that are older than the
 //!   bucket's `keep_changes`, and all those of a bucket whose feed was turned off.
+//!
+//! Both implement `Job`: `take_due` chooses the subject of a pass, `page` is called until its cursor reads no more
+//! rows, and `postpone` is called if a page fails.
+//!
+//! Besides its entries, a bucket has a row for each key with the stamp of its latest tidied entry, and a `Record`. That
+//! says how far `Tidy` has come, and after which stamp (`since`) the entries are complete. The *ledger* holds the
+//! records and assigns the stamps.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -62,6 +69,7 @@ impl Job for NoteExpiries {
     }
 
     fn page(&mut self, store: &Arc<StoreCore>, times: &Range<u64>, cursor: &mut Cursor) -> Result<(), StoreError> {
+        // Fails only if the disk is too full even for deletes.
         store.check_space(AllowedWrites::Deletes)?;
         let ledger = &store.buckets.ledger;
 
@@ -83,7 +91,8 @@ impl Job for NoteExpiries {
             }
         }
 
-        // Like any write, this batch is in flight before it takes stamps, so that a reader's page waits for it (S11).
+        // Like any write, this batch counts as in flight (begun, but not yet stored) before it takes stamps, so that a
+        // reader's page waits for it (S11). The closure says that no fence refuses it.
         let _in_flight = store.writes.in_flight.enter(|| true);
         let mut batch = Batch::new();
         for (key, expired_us, object) in expired {
@@ -235,6 +244,8 @@ fn plan_round(store: &StoreCore) -> Vec<Chore> {
     for (bucket, rule) in &rules.by_bucket {
         let Some(keep) = rule.keep_changes else { continue };
         let entries = BucketEntries::of(bucket);
+        // `dropped_until_us` is a minute before the time that the members agree on. The horizon precedes it by the
+        // retention and a margin.
         let too_old_upto = horizon_us(keep, store.dropped_until_us());
         let settled_upto = store.clock.now_us().saturating_sub(SETTLED_US);
 
@@ -249,7 +260,8 @@ fn plan_round(store: &StoreCore) -> Vec<Chore> {
     }
     chores.sort_by(|one, other| one.bucket.cmp(&other.bucket));
 
-    // Until the rules are decided, a bucket that seems to have no feed may still have one.
+    // Until the buckets' properties (their rules) have come from the voters, a bucket that seems to have no feed may
+    // still have one.
     if !rules.are_decided {
         return chores;
     }

@@ -32,6 +32,7 @@ pub(in crate::store) struct HintAccount {
     /// The pause after the hints could not be counted.
     backoff: Mutex<RetrySchedule>,
     pub(in crate::store) counters: HintCounters,
+    /// The nodes that have missed writes for which no hint is kept.
     pub(super) omissions: Omissions,
 }
 
@@ -86,6 +87,7 @@ impl HintAccount {
     /// Counts the hints again if some were lost. No hint may be written during the count, so it can take several calls.
     /// Until then, the ledger counts too many. `now` is the store's count of seconds.
     pub(in crate::store) fn count_again(&self, engine: &dyn Engine, now: u64) {
+        // `None` while a hint is being written. If it is the same after the count, none was written in between.
         let idle_before = self.ledger.lock().idle_moment();
         let mut backoff = self.backoff.lock();
         if idle_before.is_none() || self.is_certain() || !backoff.is_over(now) {
@@ -178,8 +180,9 @@ impl HintAccount {
         let mut ledger = self.ledger.lock();
         ledger.end();
 
-        // The old hint is added first. In the other order, the ledger's slice of the ring could seem empty in between,
-        // and forget the age of another hint (H5).
+        // The old hint is added first. The ledger keeps a count and the oldest time for each slice of the ring, and
+        // forgets the time when the count reaches 0. In the other order, that could happen while another hint exists,
+        // and a tombstone could be reaped too early (H5).
         if let Some(replaced) = replaced {
             ledger.add(replaced);
         }
@@ -203,6 +206,7 @@ fn count(engine: &dyn Engine) -> (Ledger, Result<(), EngineError>) {
             Err(error) => return (ledger, Err(error)),
         };
         let Some((last, _)) = rows.last() else { return (ledger, Ok(())) };
+        // Appending a zero byte gives the smallest row key after the last one.
         from = [last, &[0][..]].concat();
 
         for entry in rows.iter().filter_map(|(row, value)| entry_of(row, value)) {

@@ -9,6 +9,10 @@
 //! 1. Hint A is queued and added. Hint B replaces it in the queue, so A is removed and B is added.
 //! 2. A's write fails, and A is removed a second time. Its counts are now negative.
 //! 3. B's write fails too, so A is added again and B is removed. All counts are back at zero.
+//!
+//! There are totals for each *target*, the node that hints are kept for, and for each *slice* of the ring, which give
+//! the oldest hint of a partition. The ledger also counts the writes in progress, so that a recount of the stored hints
+//! can tell whether a write has disturbed it.
 
 use std::collections::BTreeMap;
 
@@ -26,6 +30,7 @@ pub(super) struct HintEntry {
     pub(super) target: NodeId,
     pub(super) token: Token,
     pub(super) bytes: u64,
+    /// When the oldest write in the hint was stored, in µs since 1970.
     pub(super) since_us: u64,
 }
 

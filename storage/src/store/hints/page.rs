@@ -2,6 +2,9 @@
 //!
 //! The rows of hints are sorted by their target, the node that they are kept for, and then by key. So the hints for one
 //! target are one range, whereas the hints for one key take a look-up for each target.
+//!
+//! `self.account` counts the hints of each target in memory. It is not *certain* while some hints are damaged, and may
+//! then lack targets.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId, Token};
@@ -42,6 +45,7 @@ impl Hints<'_> {
 
                 // The caller continues after the object's row key, which follows the target in the hint's row key.
                 page.last = Some(row.slice(size_of::<NodeId>()..));
+                // Appending a zero byte gives the smallest row key after the last one.
                 from = [&row, &[0][..]].concat();
                 bytes += row.len() + value.len();
 
@@ -100,8 +104,9 @@ impl Hints<'_> {
         Ok(())
     }
 
-    /// Reads the published hints for a key, for a request. Needs one look-up for each node that has hints. For
-    /// `planned`, see [`Store::read`](crate::store::Store::read).
+    /// Reads the hints for a key, for a request, without those that are still in the engine's queue. Needs one look-up
+    /// for each node that has hints. `planned` is the epoch of the topology with which the coordinator chose the
+    /// replicas. The read fails if the partition has moved since.
     pub fn read(&self, key: &Key, planned: Epoch) -> Result<KeyHints, StoreError> {
         self.core.unless_moved(key, planned, self.stored(key))
     }

@@ -3,6 +3,10 @@
 //! A hint is queued either in the batch of a local write of its key, or in a batch of hints only. Either way,
 //! [`StoreCore::push_hints`] adds it to the batch. [`StoreCore::finish_hints`] follows when the batch is done, or
 //! [`StoreCore::withdraw_hints`] if the engine refuses the batch.
+//!
+//! The *ledger* (`self.hints`) counts the hints in memory. A new hint is counted when it is *admitted*, before it gets
+//! here. A *stripe* is a lock that several keys share. It lists their queued writes, so that the next write of a key
+//! can build on them.
 
 use std::sync::Arc;
 
@@ -55,6 +59,7 @@ impl StoreCore {
 
         let core = self.clone();
         let token = key.token();
+        // The write counts as in flight, so that others can wait for it, until `leave` is called with this value.
         let period = entered.into_period();
         let finish = Box::new(move |result: Result<(), EngineError>| {
             core.finish_hints(token, &queued, &result);
@@ -62,6 +67,7 @@ impl StoreCore {
             done(result);
         });
 
+        // `begin` and `end` count the write, so that the store can tell whether all writes have been synced.
         self.writes.sync_progress.begin(durability);
         let submitted = self.submit(room.get(), session.generation, batch, durability, finish);
         self.writes.sync_progress.end(durability);
@@ -124,11 +130,13 @@ impl StoreCore {
                 Err(_) => self.note_unwritten(hint),
             }
 
+            // Takes the write out of its stripe, and returns the callbacks that were waiting for it.
             let waiters = self.writes.stripes.finish(token, hint.id, |_, _, _| ());
             notify(waiters, result);
         }
 
         if matches!(result, Err(EngineError::DiskFull)) {
+            // Refuses all writes until the free space is checked again.
             self.writes.guard.full();
         }
     }

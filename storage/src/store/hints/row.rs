@@ -6,6 +6,8 @@
 //! ```
 //!
 //! The time and the checksum are little-endian. The envelope has its own checksum.
+//!
+//! The *target* is the node that the hint is kept for. The time is when the oldest write in the hint was stored.
 
 use bytes::Bytes;
 use rondo_ring::{NodeId, Token};

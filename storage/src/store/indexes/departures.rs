@@ -34,6 +34,7 @@ pub(in crate::store) type IndexPrefix = Arc<[u8]>;
 pub(in crate::store) struct Departure {
     pub(in crate::store) index: IndexPrefix,
     pub(in crate::store) key: Box<str>,
+    /// The old entries of each of the key's versions, as encoded field values.
     pub(in crate::store) versions: Versions,
 }
 
@@ -48,7 +49,7 @@ impl Departure {
 #[derive(Clone, Copy)]
 pub(in crate::store) struct QueuedDepartures(u64);
 
-/// The departures of all indexes. All times in it are readings of the steady clock.
+/// The departures of all indexes. All times in it are readings of the steady clock, which never jumps.
 pub(in crate::store) struct Departures {
     /// When the store was opened. Earlier departures are unknown.
     started_at: Duration,

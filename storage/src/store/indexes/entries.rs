@@ -5,6 +5,10 @@
 //!
 //! A write creates an [`Indexing`], and shows it the object before and after. The difference between their entries goes
 //! into the same batch as the object's row.
+//!
+//! The write also reports the keys that have moved within an index, as *departures*, so that a running query does not
+//! miss them. `Versions` holds the terms of one object in one index. An entry's value can name its *neighbours*, the
+//! previous and the next entry of the same version, so that a query can skip all but the first.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -37,7 +41,7 @@ impl MaintainedIndex {
 /// The index updates for one write of a key whose bucket has indexes.
 pub(in crate::store) struct Indexing {
     indexes: Arc<[MaintainedIndex]>,
-    /// Whether entries store their neighbours. See [`LocalIndexes::are_lean`](super::LocalIndexes::are_lean).
+    /// Whether entries store their neighbours. That depends on the cluster version.
     is_lean: bool,
     /// The stored envelope that the write replaces.
     before: Cell<Option<Bytes>>,
@@ -106,6 +110,7 @@ impl Indexing {
             let old = old.entries();
             let new = new.entries();
 
+            // In a grouped index, the entries of each group of keys are stored together.
             let group = key.group().filter(|_| index.fields.is_grouped());
             let group_prefix = IndexId::group_prefix(group);
             let entry_row = |terms: &str| -> Bytes {

@@ -3,6 +3,9 @@
 //! The background work on an index (`upkeep.rs`) goes through a series of [`Phase`]s, a page of rows at a time. It
 //! saves its [`Progress`] after each page, and continues from there after a restart. docs/internals/formats.md has the
 //! byte tables.
+//!
+//! An *entry* is a row of the index: its prefix, the values of the indexed fields, and a key. Entries and progress rows
+//! all begin with `FIRST_BYTE`, which no bucket name does.
 
 use std::collections::BTreeMap;
 
@@ -119,6 +122,7 @@ pub(super) fn read_all(engine: &dyn Engine) -> Result<BTreeMap<IndexId, Progress
         let page = engine.scan_part(Keyspace::Names, &from, &PROGRESS_END, Order::Ascending, PAGE_ROWS, usize::MAX)?;
         let Some((last, _)) = page.rows.last() else { return Ok(all) };
 
+        // Appending a zero byte gives the smallest row key after the last one.
         from = [last, &[0][..]].concat();
         all.extend(page.rows.iter().filter_map(|(key, value)| decode(key, value)));
     }

@@ -8,6 +8,14 @@
 //!    entries are, and the work can continue from there after a crash.
 //! 2. Once the progress is written, put it into effect in memory. Writes follow the new phase from then on.
 //! 3. Wait for the writes that began before that, because they still follow the previous phase.
+//!
+//! The engine's *generation*, unlike a bucket's, is a number that rises whenever a write fails. A batch that is
+//! submitted under an older one fails too.
+//!
+//! A build has these phases. `Clearing` removes old entries, and `Counting` counts the keys. `Named` indexes the keys
+//! that have a value, and so a *name*, the row by which listings find them. `Unnamed` indexes deleted and expired
+//! documents, unless the cluster version allows *lean* indexes, which leave them out. Writes update the index from
+//! `Named` on, and queries use it once it is `Ready`.
 
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
@@ -75,6 +83,7 @@ impl Indexes<'_> {
     pub fn advance(&self) -> Result<Rebuild, StoreError> {
         let store = self.core;
         let mut upkeep = self.upkeep.lock();
+        // The store has not begun to serve.
         if store.serving.get().is_none() {
             return Ok(Rebuild::Finished);
         }
@@ -117,6 +126,7 @@ fn put_into_effect(store: &StoreCore, id: &IndexId, queued: QueuedProgress) -> R
     }
 
     let is_ready = queued.progress.as_ref().is_some_and(|progress| progress.phase == Phase::Ready);
+    // A ready index logs the entries that writes replace (departures), so that running queries miss no key.
     if is_ready {
         store.indexes.departures.begin_log(&id.prefix(), store.clock.steady());
     } else {
@@ -282,6 +292,7 @@ impl IndexPage<'_> {
         reached("keys indexed by a build");
 
         let has_old_entries = false;
+        // The difference between no object and this one is all of its entries.
         let entries = indexing.between(key, [None, Some(&object)], has_old_entries);
         let count = entries.len();
         self.write(entries)?;

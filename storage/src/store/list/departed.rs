@@ -30,8 +30,8 @@ pub struct Departed {
 }
 
 impl StoreCore {
-    /// Sets [`ListPage::departed`], if the search asks for it. `began` is the time of the steady clock at which the
-    /// reading of the rows began. If there are too many departed keys, the page is cut short.
+    /// Sets [`ListPage::departed`], if the search asks for it. `began` is the time of the steady clock, which never
+    /// jumps, at which the reading of the rows began. If there are too many departed keys, the page is cut short.
     pub(super) fn add_departed(
         &self,
         page: &mut ListPage,
@@ -40,6 +40,7 @@ impl StoreCore {
         began: Duration,
         bytes_max: usize,
     ) {
+        // `look_back` is how far into the past the coordinator wants to know of moves.
         let Some(look_back) = search.look_back else { return };
         let mut since = began.saturating_sub(look_back);
         if mutant("forgets where keys were") {
@@ -47,7 +48,8 @@ impl StoreCore {
         }
         let (positions, complete_since) = self.departed_positions(page, range, search, since);
 
-        // The log has lost departures even from the time in which the page was read, so the page does not count.
+        // The log has lost departures even from the time in which the page was read, so the page does not count towards
+        // the quorum of any partition.
         if complete_since > began {
             page.untrusted = range.partitions.clone();
         }
@@ -68,6 +70,7 @@ impl StoreCore {
 
             if bytes >= bytes_max || examined >= NAMES_MAX {
                 page.rows.retain(|row| range.selection.order.compare(&row.key, &position).is_le());
+                // The page now ends here, and the next one continues after this position.
                 page.through = Some(position);
                 break;
             }

@@ -5,6 +5,8 @@
 //! so each page goes through all of them and picks the first ones in the order of the listing.
 //!
 //! A *position* is a key, or in an index query the encoded values of the indexed fields followed by the key.
+//!
+//! A *group* is the keys that share a partition key. A *search* is an index query.
 
 use std::collections::BTreeSet;
 
@@ -33,6 +35,8 @@ impl Hints<'_> {
 
         let mut page_bytes = 0;
         for (examined, position) in (1..).zip(positions) {
+            // Below, `stored` merges the key's hints for all nodes, and `row_at` turns the result into a row of the
+            // page.
             let Ok(key) = Key::new(&range.bucket, range.selection.key_of(&position)) else { continue };
             if let Some(SizedRow { row, bytes }) = range.row_at(&position, self.stored(&key).stored, None) {
                 page.rows.push(row);
@@ -86,11 +90,12 @@ impl Hints<'_> {
     }
 
     /// The positions that a key would have on a replica that had stored its hints. Like a replica's index, this covers
-    /// every version (X1).
+    /// every version, because a merge with another replica's row may show any of them (X1).
     fn positions_of(&self, range: &ListRange, key: &Key) -> Vec<String> {
         let Some(search) = &range.selection.search else { return vec![key.key().to_owned()] };
         let Some(object) = Store::decode(&self.stored(key).stored) else { return Vec::new() };
 
+        // The terms are the encoded values of the indexed fields.
         let (all_terms, _) = search.positions_of(&object, range.selection.order);
         all_terms.into_iter().map(|terms| terms + key.key()).collect()
     }

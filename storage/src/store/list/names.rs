@@ -9,6 +9,8 @@
 //!
 //! A plain listing has one range of names. A query can have several, and the [`Walk`] merges them by position. A walk
 //! can also jump past a folder without reading the rest of it.
+//!
+//! A *folder* is the keys that are equal up to the listing's delimiter; the client sees it as one item.
 
 use bytes::Bytes;
 
@@ -280,6 +282,7 @@ impl<'a> RangeScan<'a> {
     /// a query reads a row about once, however many entries an array gives it (X6).
     fn follows_earlier_entry(&self, name: &[u8], value: &[u8]) -> bool {
         let whole_range = self.whole_range.each_ref().map(Vec::as_slice);
+        // The entry's value says where the previous and the next entry of the same version are.
         Neighbours::decode(value).precede((name, self.terms_offset), whole_range, self.order)
     }
 

@@ -7,8 +7,8 @@
 //! says where its [neighbours](crate::index::Neighbours) are. But entries from before cluster version 9 do not. So
 //! after reading a row with several entries, a page remembers its positions, and skips its other entries.
 //!
-//! If such a key is written meanwhile, its new position may be skipped too. The key is then among the page's
-//! [departed](super::Departed) ones.
+//! If such a key is written meanwhile, its new position may be skipped too. The key is not lost: the page also names
+//! the keys that writes have recently moved within the index, as [departed](super::Departed).
 
 use std::collections::HashMap;
 

@@ -5,6 +5,9 @@
 //! A plain listing needs no values. For a large value, the engine keeps a [`Head`] (the object without its values) next
 //! to the key, and the reader uses that instead of reading the value. It reads whole rows only for a query, and for a
 //! page that is sent with its values.
+//!
+//! A replica may be asked for only the digest of a page. The digests in the heads then stand in for the unread
+//! envelopes.
 
 use std::collections::HashMap;
 
@@ -68,7 +71,8 @@ impl<'a> RowReader<'a> {
     }
 
     /// Reads the row for a position. Returns `None` if its partition was not requested, or the object does not exist.
-    /// With `nominations`, it also returns `None` for an index entry that is not the position of a stored version.
+    /// With `nominations`, it also returns `None` for an index entry that is not the position of a stored version: one
+    /// that is outdated, or is not that version's first entry in the range.
     ///
     /// `upcoming(n)` returns up to `n` positions that will be read next, for prefetching.
     pub(super) fn read<'p>(
@@ -120,6 +124,8 @@ impl<'a> RowReader<'a> {
     /// of recent values, so that a listing does not push frequently read values out of it.
     fn look_up(&self, key: &Key, mode: IoMode) -> Option<Found<Head>> {
         let store = self.store;
+        // `head_for_request` and `stored_as` decide what the data counts as in a quorum. A row that is damaged, or of a
+        // partition that may lack writes, becomes `Stored::Unknown`.
         let found = match self.part {
             RowPart::Whole => Found::Row(store.row(key, mode)?),
             RowPart::Head => store.summary_or_row(key, mode, |summary| store.head_for_request(key, summary))?,

@@ -3,6 +3,9 @@
 //! Before a merge, [`OldRow`] keeps what the store needs to know of the stored row, because the rules consume it.
 //! Afterwards, [`MergedObject`] turns the result into an envelope and index entries that can be queued. It avoids
 //! encoding where the stored or the incoming envelope can be used as it is.
+//!
+//! Here, *index entries* are the small rows by which the store finds an object: its name for listings, its expiry
+//! times, and whether it is dead or has an intent. A *head* is an object that was read without its large values.
 
 use bytes::Bytes;
 
@@ -16,6 +19,7 @@ use crate::versions::row::{Merged, Row, Sender};
 
 /// What the store needs of the row that a merge replaces.
 pub(super) struct OldRow {
+    /// The row's digest, or that it is missing or unreadable. The Merkle tree needs it to take the row out.
     pub(super) replaced: ReplacedRow,
     /// `None` unless the whole row was read.
     envelope: Option<Bytes>,
@@ -50,7 +54,7 @@ pub(super) struct MergedObject {
     pub(super) replaced: ReplacedRow,
     /// The merged envelope.
     pub(super) object: Bytes,
-    /// See [`Object::concurrent_with`](crate::versions::Object::concurrent_with).
+    /// The dots of the stored values that are concurrent with the incoming object.
     pub(super) concurrent: ConcurrentDots,
     pub(super) index: IndexChange,
     pub(super) effect: MergeEffect,
@@ -78,6 +82,7 @@ impl MergedObject {
                 let envelope = old.envelope.expect("invariant: a head is used only if the merge replaces its versions");
                 (envelope, entries, concurrent, MergeEffect::AlreadyStored { queued_write: old.queued_write })
             }
+            // The incoming object takes the row's place. `is_as_sent` means that nothing was removed from it.
             Merged::Replaced { ref row, is_as_sent } => {
                 let envelope = match incoming {
                     Some(incoming) if is_as_sent => in_own_buffer(incoming, sender),
@@ -85,6 +90,7 @@ impl MergedObject {
                 };
                 (envelope, IndexEntries::of(row), None, MergeEffect::Changed)
             }
+            // Each of the two had something that the other lacked.
             Merged::Joined { ref row, concurrent } => {
                 (row.encode(), IndexEntries::of(row), concurrent, MergeEffect::Changed)
             }
@@ -98,7 +104,8 @@ impl MergedObject {
         matches!(self.effect, MergeEffect::Changed)
     }
 
-    /// Whether the merge counts against the room for copies. `needed` tells whether the incoming object is a delete.
+    /// Whether the merge counts against the room for copies, the disk space that repairs and transfers may use.
+    /// `needed` tells whether the incoming object is a delete.
     pub(super) fn takes_room(&self, needed: AllowedWrites) -> bool {
         match self.replaced {
             ReplacedRow::Nothing => true,
@@ -112,7 +119,7 @@ impl MergedObject {
 
 /// Returns the envelope in a buffer that holds nothing else, so that storing it keeps no other memory in use.
 fn in_own_buffer(envelope: &Bytes, sender: Sender) -> Bytes {
-    // The rows in a page of a partition transfer have their own buffers. Other envelopes are slices of a large network
-    // buffer.
+    // The rows in a page of a partition transfer (`Sender::Source`) have their own buffers. Other envelopes are slices
+    // of a large network buffer.
     if sender == Sender::Source { envelope.clone() } else { Bytes::copy_from_slice(envelope) }
 }

@@ -7,6 +7,10 @@
 //! - A clean shutdown [`save`]s one record. Its label is the directory's [`HighWaterMark`], so [`load`] accepts it only
 //!   while that mark shows that nothing has been written since.
 //! - [`flushed_trees`](super::flushed_trees) saves a record with each flush, for a start after a crash.
+//!
+//! The mark is kept in the data directory. It has the engine's last sequence number (`published`) and the highest
+//! counter of any dot. Beside its leaves, each tree has *counters*: the highest dot counter of each storage instance in
+//! the partition. A tree is *ready* once it covers all rows.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -72,6 +76,7 @@ pub(super) fn check_room(path: &Path, records: &[u8]) -> Result<(), DirectoryErr
 /// Loads the trees that were ready at the last shutdown. `None` if the file is missing, is damaged, or does not belong
 /// to this mark.
 pub(in crate::store) fn load(path: &Path, partitions: PartitionCount, mark: HighWaterMark) -> Option<Trees> {
+    // `false` means that the engine may have objects, so each tree is unbuilt until the record fills it.
     let trees = Trees::new(partitions, false);
     let Ok(Some(content)) = files::read(path) else { return None };
 

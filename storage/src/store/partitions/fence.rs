@@ -13,6 +13,10 @@
 //! 3. The thread continues. A write is acknowledged although no replica keeps it, or a read reports a key as missing.
 //!
 //! Operations without a plan, such as background work, carry [`Epoch::ANY`] and pass every fence.
+//!
+//! A write is *in flight* from before it reads its row until the engine has stored or failed it. Reads and writes are
+//! refused if their plan is too old. A write is also refused if its plan is too new, on a node that reads do not ask
+//! yet.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -50,6 +54,7 @@ impl Fence {
 
         // A node that reads do not ask accepts a write only once it has installed the topology of that write.
         let upto = if placement.read_set().contains(&node) { Epoch::ANY } else { topology.epoch() };
+        // `since` is the epoch that last changed which nodes serve the partition.
         Self { from: placement.since, upto }
     }
 }
@@ -183,6 +188,7 @@ impl StoreCore {
         // N. Such a node must also wait for the topology of the plan. It removes the bucket's rows before it installs
         // that topology, and the write would be removed with them.
         let has_installed_plan = planned == Epoch::ANY || planned.0 <= fences.raised.load(Ordering::SeqCst);
+        // `owns` tells whether this node is a replica of the bucket's keys in the partition.
         if !has_installed_plan && !serving.stable.owns(fences.partitions.partition_of(key.token()), key.bucket()) {
             return false;
         }

@@ -8,7 +8,9 @@
 //! of the flush's last batch and the checksum of its record. The tables themselves thus say which record describes
 //! them, whatever has happened to the file. If that record is missing, the trees are rebuilt by a scan.
 //!
-//! The engine drives the saving, through [`FlushObserver`].
+//! The engine drives the saving, through [`FlushObserver`]. It calls `closed` on its writer's thread when memtables
+//! stop taking writes, and `flushing` just before their tables come into use. A record is *complete* if every tree was
+//! ready, that is, covered all rows of its partition.
 
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write as _};
@@ -32,7 +34,8 @@ use crate::store::directory::files;
 const LAST_RECORD_ROW: &[u8] = b"store/trees";
 /// A row that never has a value. Removing it gives a flush something to write.
 const UNUSED_ROW: &[u8] = b"store/unused";
-/// The label of a chain's first record. A later record has the checksum of its predecessor as the second number.
+/// The label of a chain's first record: two numbers in its header, which must match when it is decoded. A later record
+/// has the checksum of its predecessor as the second number.
 const FIRST_LABEL: [u64; 2] = [0, 0];
 /// A new chain begins once the later records together are this many bytes larger than the first one.
 const CHANGES_BYTES_SPARE: usize = 64 << 10;
@@ -98,6 +101,7 @@ impl FlushedTrees {
         replay: Replay,
     ) -> Option<Trees> {
         let (last_batch, trees) = self.read_last_record(partitions, engine)?;
+        // The record must end with the batch after which the replay begins.
         if last_batch != replay.flushed {
             return None;
         }
@@ -122,6 +126,7 @@ impl FlushedTrees {
         let wanted_checksum = u64::from_le_bytes(wanted_checksum.try_into().ok()?);
 
         let Ok(Some(content)) = files::read(&self.path) else { return None };
+        // `false` means that the engine may have objects, so each tree is unbuilt until a record fills it.
         let trees = Trees::new(partitions, false);
         let mut rest = &content[..];
         let mut checksum = digests::decode(&mut rest, &trees, FIRST_LABEL)?;
@@ -272,6 +277,7 @@ fn replay_row(trees: &Trees, ReplayedRow { key, before, after }: ReplayedRow) {
 
     // The order of writes only matters while a tree is being scanned, and none is during a replay.
     let order = 0;
+    // `written` takes the new row's digest and its highest dot counters. A removed row has neither.
     match after.map(ValueOrSummary::Value) {
         None => trees.written(token, &key, order, replaced, None, &[]),
         Some(scanned) if let Some(summary) = Summary::of(&scanned) => {

@@ -9,6 +9,9 @@
 //! All trees together have about 2²⁰ leaves of 8 bytes, so with a million keys there is about one key per leaf. A
 //! partition's leaves are allocated when it gets its first row.
 //!
+//! Trees are also *exported* to a file and *imported* at the next start, which spares that scan. And each tree keeps
+//! the highest dot counter of each storage instance in its rows, from which the replicas agree on the stable context.
+//!
 //! # Building a tree
 //! A tree that was not saved is built by a scan (`recovery/rebuild.rs`), one page at a time, while writes continue. A
 //! page may or may not show a concurrent write, so these steps make sure that each row is counted exactly once:

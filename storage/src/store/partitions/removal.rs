@@ -40,8 +40,9 @@ pub struct PartitionRemoval {
     queued: Option<QueuedPage>,
 }
 
-/// A page of rows whose removal is queued.
+/// A page of rows whose removal is queued for the engine.
 struct QueuedPage {
+    /// The writes that had begun by then, including the page's own.
     earlier: EarlierWrites,
     /// The engine's generation before the page was queued. It changes if a write fails.
     generation: u64,
@@ -52,8 +53,9 @@ impl Partitions<'_> {
     /// replica, since a write that arrives meanwhile may be removed as well. A node that becomes a replica again removes
     /// its old rows before it installs the topology that says so.
     ///
-    /// If this node may have coordinated writes of the partition, it continues as another storage instance, so that
-    /// no later dot covers a removed write (S2).
+    /// If this node may have coordinated writes of the partition, it continues as another storage instance, so that no
+    /// later dot covers a removed write (S2). A dot stands for all earlier writes of its instance to the key, so other
+    /// replicas would take them for replaced.
     pub fn remove(&self, partition: PartitionId) -> PartitionRemoval {
         PartitionRemoval {
             core: self.core.clone(),
@@ -139,6 +141,8 @@ impl PartitionRemoval {
 
     fn remove_row(&self, key: &Key) -> Result<(), StoreError> {
         let serving = self.core.serving()?;
+        // Locks the key and reads its row. `before` is then the small rows by which the store finds an object: its name
+        // for listings, its expiry times, and whether it is dead or has an intent.
         let (access, state) = self.core.admit(key, Writer::Background, None, Epoch::ANY, IoMode::Blocking)?;
 
         let (replaced, before) = match state {
@@ -151,6 +155,7 @@ impl PartitionRemoval {
         // This must happen before the key is unlocked. Otherwise the key's next dot could cover the removed ones (S2).
         self.core.dots.forget_instance(serving, &[self.partition]);
 
+        // An empty envelope removes the row. Watches are not told of upkeep.
         let removal = QueuedRow {
             replaced,
             object: Bytes::new(),

@@ -14,6 +14,10 @@
 //! *suspended*: it is not in force, but only *expected* to hold once the partition has been copied or refilled.
 //!
 //! This file has the state in memory. [`operations`] has the calls by which the node reads, extends and stores it.
+//!
+//! A context applies only to keys of which this node is a replica, and buckets differ in their N. So the state also has
+//! this node's replica slot in each partition, and the N of each bucket. Finally, it flags the partitions that the
+//! reaping pass should search.
 
 mod operations;
 
@@ -210,6 +214,7 @@ impl StableContexts {
             }
 
             Arc::make_mut(&mut contexts.context).join(&context);
+            // `seen` is the set of writes in a context. An expected context is dropped once one in force covers it.
             contexts.expected.take_if(|expected| context.seen.covers(&expected.seen));
             self.set_due(partition);
         }

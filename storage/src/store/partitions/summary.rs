@@ -5,6 +5,8 @@
 //!
 //! - The short one has only a [`Summary`], which is what the scan that builds the Merkle trees needs.
 //! - The longer one has the row's [`Head`], which also serves listings. A [`Summary`] can be derived from it.
+//!
+//! The glossary's summary, an object without its values (`Object::summary`), is only one part of a head.
 
 use bytes::Bytes;
 

@@ -19,8 +19,8 @@ pub enum ErasureFailure {
 }
 
 impl Recovery<'_> {
-    /// Takes the next step of an erasure, and returns the bytes that are left. Waits for the disk. See
-    /// [`Engine::erase`](crate::engine::Engine::erase).
+    /// Takes the next step of an erasure, and returns the bytes that are left. Waits for the disk.
+    /// [`Engine::erase`](crate::engine::Engine::erase) does the work, and `bytes_max` limits the size of the step.
     pub fn erase(&self, bytes_max: u64) -> Result<u64, ErasureFailure> {
         let left_bytes = self.core.engine.erase(bytes_max)?;
 

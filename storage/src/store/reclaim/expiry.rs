@@ -9,6 +9,12 @@
 //! have renewed it. Meanwhile it is *unlisted*: it loses its name and its entries in secondary indexes, so that
 //! listings and queries do not read it. Its entry in the expiry index stays, and gets the document's size as its value.
 //! The pass adds up these sizes for the node's status.
+//!
+//! A *name* is the row by which listings find a key. The pass also reaps a row at once, if all its versions are deleted
+//! or expired (it is *dead*) and every replica has seen them.
+//!
+//! The pass is a `Job`: `take_due` chooses the subject of a pass, `page` is called until its cursor reads no more rows,
+//! and `postpone` is called if a page fails.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -102,6 +108,7 @@ impl Job for Expiry {
 
             // An unlisted document is counted from its entry alone. But an entry can outlive its row, if the row was
             // damaged. So once the replicas have agreed on the expiry, the row is looked up again.
+            // The entry's value is empty unless the document is unlisted.
             let unlisted_bytes = match noted_size.first_chunk() {
                 Some(size) if !store.is_expiry_agreed(&key, entry) => Some(u64::from_le_bytes(*size)),
                 _ => store.drop_values(&key, entry, until_us)?,
@@ -167,6 +174,8 @@ impl StoreCore {
     /// Drops the values of a key that had expired at `until_us`. `entry` is the key's entry in the expiry index. If the
     /// row is a document that stays unlisted, returns its size.
     fn drop_values(self: &Arc<Self>, key: &Key, entry: &Bytes, until_us: u64) -> Result<Option<u64>, StoreError> {
+        // Locks the key. The engine's generation rises with each failed write, and a batch that names an older one
+        // fails too.
         let access = self.access(key, Epoch::ANY, IoMode::Blocking)?;
         let generation = access.session.generation;
 
@@ -181,6 +190,8 @@ impl StoreCore {
             }
         };
 
+        // These are the small rows by which the store finds an object: its name for listings, its expiry times, and
+        // whether it is dead or has an intent.
         let entries_before = IndexEntries::of(&object);
         let has_dropped = object.drop_expired(until_us);
 
@@ -197,7 +208,7 @@ impl StoreCore {
             // The reaping pass removes or shrinks the document, once no replica can have a later TTL for it.
             self.add_dead_row(&Bytes::copy_from_slice(key.row()));
 
-            // An earlier release would not give a renewed document its name again, hence the check of the feature.
+            // A release before cluster version 8 (`has_exact_writes`) would not give a renewed document its name again.
             let is_only_expiry_time = object.expiries_us().eq(time_of_expiry(entry));
             if self.features.has_exact_writes() && is_only_expiry_time {
                 self.unlist(&access, key, &object, entry, row_bytes)?;
@@ -248,6 +259,7 @@ impl StoreCore {
         if let Some(indexing) = &access.indexing
             && self.indexes.are_lean()
         {
+            // Going from the document to nothing removes its entries. `true` says that they are stored.
             writes.extend(indexing.between(key, [Some(document), None], true));
         }
 

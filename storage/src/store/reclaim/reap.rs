@@ -10,6 +10,9 @@
 //! An index in [`Keyspace::Meta`] has an entry for each dead row. A pass goes through the entries of one partition
 //! whenever the partition's stable context has grown. An entry is empty, unless its row stays for a change feed: then
 //! it holds the time of the row's last change.
+//!
+//! The pass is a `Job`: `take_due` chooses the subject of a pass, `page` is called until its cursor reads no more rows,
+//! and `postpone` is called if a page fails.
 
 use std::sync::Arc;
 
@@ -63,6 +66,7 @@ impl Job for Reaping {
         let (from, to) = bounds(first_token, last_token, None);
         let to = dead_row(to.as_deref().unwrap_or(&AFTER_ALL_TOKENS));
         let entries = cursor.read(store, Keyspace::Meta, &dead_row(&from), Some(&to))?;
+        // All replicas agree that this time has passed.
         let agreed_us = store.serving()?.stable.get(*partition).expired_us;
 
         let mut due = Vec::new();
@@ -99,11 +103,14 @@ impl Job for Reaping {
 impl StoreCore {
     /// Removes the row of a key if nothing needs it any more. `entry` is the key's entry in the index of dead rows.
     fn reap(self: &Arc<Self>, key: &Key, entry: &Bytes) -> Result<(), StoreError> {
+        // Locks the key and reads its row. `Epoch::ANY` marks work that was planned with no topology, and so is never
+        // refused as outdated.
         let (access, state) = self.admit(key, Writer::Background, None, Epoch::ANY, IoMode::Blocking)?;
         let StoredState::Found { envelope, mut object, .. } = state else {
             return self.remove_entry(entry, access.session.generation);
         };
 
+        // An object is in use if it has a value or an intent.
         let is_alive = object.is_in_use() && !object.is_dead(self.clock.now_us());
         if is_alive {
             return self.list_again(&access, key, &object);
@@ -126,6 +133,7 @@ impl StoreCore {
         if object.expiries_us().any(|time| time >= self.buckets.unnoted_expiries_us()) {
             return Ok(());
         }
+        // Turns an expired document into a tombstone.
         if stable.shrink(&mut object) {
             reached("documents shrunk");
             return self.replace_dead(access, key, old_row, Some(&object));
@@ -139,7 +147,8 @@ impl StoreCore {
 
     /// Whether nothing needs the row any more, except perhaps the change feed.
     pub(super) fn may_reap(&self, access: &KeyAccess<'_>, key: &Key, object: &Object) -> bool {
-        // A snapshot may have a value of this register, and a backup finds the key only through this row.
+        // A snapshot of the registers, taken for a backup, may have a value of this one, and a backup finds the key
+        // only through this row.
         if object.register().is_some() && self.registers.has_snapshots() {
             return false;
         }
@@ -150,6 +159,7 @@ impl StoreCore {
         }
 
         let is_dead_everywhere = self.serving.get().is_some_and(|serving| serving.stable.of(key).can_reap(object));
+        // The row stays while a retry may still need its receipts.
         is_dead_everywhere && !object.awaits_retry(self.clock.now_us())
     }
 
@@ -170,6 +180,7 @@ impl StoreCore {
     /// Writes all index entries of a live object again. With wrong clocks, the expiry pass may have taken a document
     /// for expired, and removed its name and its entries in secondary indexes.
     fn list_again(self: &Arc<Self>, access: &KeyAccess<'_>, key: &Key, object: &Object) -> Result<(), StoreError> {
+        // `false` says that no entry in a secondary index is sure to be stored, so all are written.
         let mut writes = match &access.indexing {
             Some(indexing) => indexing.between(key, [None, Some(object)], false),
             None => SmallVec::new(),

@@ -10,6 +10,10 @@
 //!
 //! In memory, the keys are hashed into groups, with one time for each group. The disk has only the latest time for each
 //! kind of [`Removal`], and after a restart that time counts for all keys.
+//!
+//! A change of a bucket's mode *ends* its generation, and removes rows whose requests may still be retried. Those
+//! requests are also remembered one by one, in memory. A request's *window* is the time after its first attempt in
+//! which a retry is recognised.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -27,10 +31,11 @@ use crate::versions::{Metadata, Object, Receipt};
 
 /// The row in [`Keyspace::Meta`] with the latest times of both kinds of [`Removal`], from cluster version 9 on.
 const ROW: &[u8] = b"store/removed-receipts";
-/// The number of groups. A key shares its time with the others in its group.
+/// The number of hash groups, which have nothing to do with grouped buckets. A key shares its time with the others in
+/// its group.
 const GROUPS: u64 = 1 << 16;
 /// The maximum number of requests of ended generations that are remembered one by one. Their retries are recognised
-/// even without an `Idempotency-Age`.
+/// even without an `Idempotency-Age`, the header in which a client says how long ago its first attempt was.
 const ENDED_REQUESTS_MAX: usize = 1 << 20;
 
 /// Why a row is removed.

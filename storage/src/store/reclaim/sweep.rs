@@ -4,6 +4,9 @@
 //! Any write first removes its key's row if that is of an ended generation ([`StoreCore::admit`]). The sweep does just
 //! this step for every key in the names index, which lists the keys with a value. Rows without a value have no name,
 //! and are left to the [`reap`](super::reap) pass.
+//!
+//! The pass is a `Job`: `take_due` chooses the subject of a pass, `page` is called until its cursor reads no more rows,
+//! and `postpone` is called if a page fails.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -87,6 +90,8 @@ impl Job for Sweep {
             }
 
             let swept = Write { keyspace: Keyspace::Meta, key: swept_row(bucket), value: Some(generation.clone()) };
+            // `cursor.generation` is the engine's, not the bucket's. It rises with each failed write, so the sweep is
+            // not recorded if a removal has failed.
             store.write_entries(SmallVec::from([swept]), cursor.generation, Durability::Fsync)?;
         }
         Ok(())

@@ -12,6 +12,9 @@
 //!
 //! Damage to objects or names can leave a secondary index incomplete. Such a range is given up only once the indexes
 //! are marked for a new build.
+//!
+//! `Names` holds the rows by which listings find keys, and `Meta` the store's own records. To *distrust* a partition is
+//! to stop its reads from counting until it is refilled.
 
 use rondo_ring::{PartitionCount, PartitionId, Token};
 
@@ -30,6 +33,7 @@ impl StoreCore {
         }
 
         for damage in &damaged_ranges {
+            // `can_lose` is false while a secondary index has yet to be marked for a new build.
             if damage.keyspace != Keyspace::Names && self.indexes.can_lose(damage) {
                 self.give_up_range(serving, damage);
             }
@@ -49,12 +53,14 @@ impl StoreCore {
         );
         self.record_loss(serving, lost)?;
 
-        // Waits for writes that build on an old row or use the previous instance.
+        // `record_loss` may have changed the storage instance. Passing through all key locks waits for the writes that
+        // still use the previous one, or build on an old row.
         self.writes.stripes.pass();
 
         for &partition in lost {
             serving.trees.forget(partition);
         }
+        // The trees that were saved on disk count the lost rows too.
         if let Some(lifecycle) = &self.lifecycle {
             lifecycle.flushed_trees.discard()?;
         }
@@ -70,6 +76,7 @@ impl StoreCore {
                 // The damaged hints may contain writes that this node coordinated as a fallback. Its next dot must
                 // not cover them.
                 self.writes.stripes.forget_hints(self.dots.last_counter());
+                // The totals of the hints are now uncertain, until they are counted again.
                 self.hints.lose();
             }
             Keyspace::Meta => {

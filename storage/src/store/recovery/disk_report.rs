@@ -1,6 +1,10 @@
 //! The disk report, which is part of every message between nodes. It says how far the sender's disk has come, and what
 //! the sender remembers of the receiver's disk. From these reports a node can learn that it has started on an old copy
 //! of its disk. This file has the format, and `peer_disks.rs` produces and evaluates the reports.
+//!
+//! Progress consists of two numbers. A `Start` identifies one run of a node, by a counter and a storage instance. The
+//! engine gives each write a *sequence number*. If a peer remembers write 70 as durable, and the disk ends at write 60,
+//! the disk is an old copy.
 
 use crate::store::directory::starts::{ReportedDisk, Start};
 use crate::versions::ActorId;
@@ -15,7 +19,8 @@ pub struct DiskProgress {
     /// The number of this report. It increases with each report.
     pub turn: u64,
     /// Writes that were sent with a report whose `turn` is below this number are on the node's disk, and `durable`
-    /// covers them.
+    /// covers them. A coordinator sends a write before it has synced it, so the receiver remembers the write until
+    /// `over` has passed that report.
     pub over: u64,
 }
 

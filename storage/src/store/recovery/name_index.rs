@@ -3,6 +3,9 @@
 //! whose names are in the range.
 //!
 //! Until all names are written, the engine keeps reporting the damage, and listings that need the range fail.
+//!
+//! To *give up* the range is to let the engine drop what it cannot read. The pass is a `Job`: `take_due` chooses the
+//! subject of a pass, `page` is called until its cursor reads no more rows, and `postpone` is called if a page fails.
 
 use std::sync::Arc;
 
@@ -33,6 +36,8 @@ impl Job for NameIndexRepair {
 
     fn page(&mut self, store: &Arc<StoreCore>, damage: &Damage, cursor: &mut Cursor) -> Result<(), StoreError> {
         if cursor.is_at_start() {
+            // The change feed shares the keyspace too, and its entries cannot be rebuilt. It records that they may be
+            // lost.
             ChangeFeed::of(store).note_damaged_changes(damage)?;
         }
 

@@ -13,6 +13,9 @@
 //!    report replaces what the peer remembers.
 //!
 //! A peer that was absent during the start may reveal the old copy later ([`DiskRecords::on_report`]).
+//!
+//! A *start* is one run of a node, and the *sequence number* counts the writes of its engine. A disk is *stale* if a
+//! peer remembers a start or a write that it lacks. A *token* here is the hash of a key.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -121,7 +124,8 @@ impl KnownDisks {
     /// Compares this node's disk with what a peer remembers of it. If that reveals the disk as an old copy, records the
     /// verdict in the history of starts, and returns it.
     fn detect_old_copy(&mut self, from: NodeId, remembered: Option<ReportedDisk>) -> Option<StartVerdict> {
-        // From then on the peer remembers the current start, which says nothing about earlier ones.
+        // Once the peer has reported all, it remembers this node's current start, which says nothing about earlier
+        // ones.
         let has_reported_all = self.peers.get(&from).is_some_and(|peer| peer.has_reported_all);
         if has_reported_all {
             return None;
@@ -241,6 +245,7 @@ impl DiskRecords<'_> {
 
             // This changes only the memory. `note_all_reported` makes it durable.
             self.core.recovery.eligibility.distrust_all(serving.trees.partitions());
+            // With the stable contexts in force, the missing writes would count as deleted or replaced.
             serving.stable.suspend_all();
         }
         false

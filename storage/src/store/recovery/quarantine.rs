@@ -5,6 +5,9 @@
 //! A damaged engine may have the only copy of a write, if the copies of the other replicas are damaged too. A node
 //! therefore reports in its sync status ([`PartitionSyncStatus`]) whether it still has such an engine to read. Until it
 //! has read that engine, no other node treats it as a complete source.
+//!
+//! `Lifecycle` gives access to the data directory, which lists the quarantined engines that are still unread. To
+//! *forget* one is to record that it has been read, or is no longer needed.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -77,6 +80,7 @@ impl Recovery<'_> {
         let Some(serving) = self.core.serving.get() else { return PartitionSyncStatus::Recovering };
 
         let (first_token, _) = serving.trees.partitions().tokens(partition);
+        // The partition is trusted: no loss is known in it, or it has been refilled since.
         if self.core.recovery.eligibility.covers(first_token) {
             return PartitionSyncStatus::Complete;
         }
@@ -233,8 +237,8 @@ impl QuarantinePass {
         })
     }
 
-    /// Reads the next page. The damaged ranges that the engine has found so far are given up, so that the scan skips
-    /// them.
+    /// Reads the next page. The damaged ranges that the engine has found so far are given up, which lets the engine
+    /// drop what it cannot read, so that the scan skips them.
     fn read_page(&self) -> Result<Rows, EngineError> {
         for damage in &self.engine.damage() {
             self.engine.give_up(damage);

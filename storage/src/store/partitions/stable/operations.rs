@@ -11,6 +11,8 @@
 //!
 //! A context applies only to keys of which this node is a replica. [`Stability::follow_places`] and
 //! [`Stability::follow_replication`] tell the store which keys those are.
+//!
+//! `self.core.serving` is unset until the store begins to serve. Until then, there are no contexts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -58,7 +60,7 @@ impl Stability<'_> {
     }
 
     /// Sets this node's replica slot in each partition, among the replicas that reads ask. `None` means that it is not
-    /// one of them. Call it whenever fences are raised.
+    /// one of them. Call it whenever a topology is installed.
     pub fn follow_places(&self, places: impl IntoIterator<Item = (PartitionId, Option<u8>)>) {
         let Some(serving) = self.core.serving.get() else { return };
         for (partition, slot) in places {
@@ -93,6 +95,7 @@ impl Stability<'_> {
     /// [`earlier_writes`](crate::store::Store::earlier_writes) includes it.
     pub fn counters_used(&self) -> ([ActorId; 2], u64) {
         let session = self.core.dots.session(&*self.core.engine);
+        // Only the fallback's instance is needed, and that does not depend on the argument.
         ([session.actor, session.for_fallback(0).actor], self.core.dots.last_counter())
     }
 
@@ -155,6 +158,7 @@ impl Stability<'_> {
 
         // The sources may have reaped rows, together with their receipts, that this store knows nothing about.
         if stable.allow_reaping() || expected.iter().any(|(_, context)| !context.seen.is_empty()) {
+            // From now on, a retry of an earlier request may find no receipt for any key, and must not count as new.
             self.core.writes.removed_receipts.note_unknown(self.core.clock.now_us());
         }
 
