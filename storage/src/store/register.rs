@@ -9,6 +9,14 @@
 //! 3. Once a majority has the version, it is *decided*, and the client gets its response.
 //!
 //! This file has the types of these calls, and the side of the other replicas.
+//!
+//! The calls share three arguments. `planned` is the epoch of the topology with which the request was planned; the call
+//! fails if the key's replicas have changed since. `mode` says whether the call may wait for the disk. `claim` is
+//! called just before the write is queued, and returns the callback that acknowledges it, or `None` if the caller has
+//! given up.
+//!
+//! A *counter* is the number in a version's dot. It consists of the round and a sequence number, so a later version of
+//! a key has a higher counter.
 
 mod leader;
 pub(super) mod snapshot;
@@ -53,7 +61,8 @@ pub struct Proposal {
     pub attempted_after: Option<u64>,
 }
 
-/// What a majority of the replicas holds of a key that the leader touches for the first time.
+/// What a majority of the replicas holds of a key that the leader touches for the first time in its round. The leader
+/// needs this because an earlier leader may have written a version that it lacks.
 #[derive(Clone, Debug)]
 pub struct MajorityRead {
     /// The round that they have promised.
@@ -93,6 +102,9 @@ impl Proposal {
     }
 
     /// The kind of write for which the disk must have room.
+    ///
+    /// `Everything` needs as much free space as a new value, and `Nothing` is allowed even on a full disk. In a
+    /// transaction, `Prepare` stores an intent, and `Resolve` applies or removes one.
     fn room(&self) -> AllowedWrites {
         match self.operation {
             // Even the intent of a check or a delete makes the replicas store the present value again.
@@ -119,6 +131,7 @@ struct LocalCopy {
     /// `None` if the key has no row. The object is then empty.
     envelope: Option<Bytes>,
     object: Object,
+    /// The write that stores this copy, if it is still in the engine's queue.
     queued_write: Option<PendingWrite>,
 }
 
@@ -133,6 +146,7 @@ impl LocalCopy {
         }
     }
 
+    /// Describes this copy for the Merkle tree, from which a write that replaces it must remove its digest.
     fn replaced(&self) -> ReplacedRow {
         self.envelope.as_ref().map_or(ReplacedRow::Nothing, |envelope| digest_of(envelope))
     }
@@ -147,8 +161,11 @@ impl LocalCopy {
 /// [`Rounds`](super::rounds::Rounds).
 #[derive(Default)]
 pub(super) struct RegisterState {
+    /// Which replication factors have buckets with leases. A lease lets a leader serve reads alone.
     leases: Leases,
+    /// For the most used keys, the latest version that a majority is known to have.
     latest_versions: LatestVersions,
+    /// The requests that wait for a key that a transaction has locked.
     waiters: Waiters,
     /// The number of [`RegisterSnapshot`](snapshot::RegisterSnapshot)s that exist.
     snapshots: AtomicU64,
@@ -167,7 +184,7 @@ impl RegisterState {
 }
 
 impl Store {
-    /// See [`Registers`].
+    /// The handle for all operations on registers.
     pub fn registers(&self) -> Registers<'_> {
         let state = &self.core.registers;
         Registers { leases: &state.leases, latest: &state.latest_versions, core: &self.core }
@@ -175,8 +192,7 @@ impl Store {
 }
 
 impl Registers<'_> {
-    /// Writes a version that the leader of a round sends, unless this node has a later one. See
-    /// [`update`](crate::store::Store::update) for the other arguments.
+    /// Writes a version that the leader of a round sends, unless this node has a later one. `object` is its envelope.
     ///
     /// # Errors
     /// [`StoreError::NotPromised`]: first call [`promise`](Self::promise).
@@ -197,7 +213,8 @@ impl Registers<'_> {
         Ok(())
     }
 
-    /// Like [`accept`](Self::accept), even if the free space is below the reserve.
+    /// Like [`accept`](Self::accept), even if the free space is below the *reserve*, which new values normally leave
+    /// free.
     #[allow(clippy::too_many_arguments, reason = "the parts of one message, and how to carry it out")]
     pub fn accept_into_reserve(
         &self,
@@ -232,6 +249,8 @@ impl Registers<'_> {
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<(), StoreError> {
         let core = self.core;
+        // `admit` locks the key, checks that its bucket allows this writer, and reads the stored state. `access` holds
+        // the lock, and `access.gate` has the bucket's present rule.
         let (access, state) = core.admit(key, Writer::Leader(n), None, planned, mode)?;
 
         if !mutant("accepts from any leader") {
@@ -267,6 +286,7 @@ impl StoreCore {
     ) -> Result<Bytes, StoreError> {
         let Some(envelope) = local.envelope.clone() else { return Err(StoreError::NotLeader(Round(0))) };
 
+        // `wait_for` hands `done` back if the copy may be less durable than required, or if its write may have failed.
         if let Err(done) = self.wait_for(&access, local.queued_write, durability, done) {
             let entries = IndexEntries::of(&local.object);
             let row = QueuedRow {

@@ -10,6 +10,14 @@
 //! for. Otherwise a version from an earlier leader could reach the disk after the new leader has read the key.
 //!
 //! Promises are stored on disk, in one row for each partition. Everything else here is in memory only.
+//!
+//! Two further mechanisms use this state. A replica that has granted the leader a *lease*, so that the leader can serve
+//! reads alone, promises no new round until the lease ends. And a *seal* keeps all new versions of a partition above
+//! some counter, so that the stable context can cover that counter and deleted registers can be reaped.
+//!
+//! The engine's *generation* is not a bucket's: it is a number that rises whenever a write to the disk fails. The
+//! errors are `Outvoted` (a higher round exists), `NotPromised` (this round has not been promised yet), `Distrusted`
+//! (this node may have lost writes in the partition) and `Moved` (the partition's replicas have changed).
 
 mod latest;
 mod leases;
@@ -78,6 +86,7 @@ struct GroupRounds {
     leading: Option<Leadership>,
     /// The other node that has acted as the leader of the highest round. A restart forgets it.
     leader: Option<(Round, NodeId)>,
+    /// The leases that this node has granted as a replica.
     granted: GrantedLeases,
 }
 
@@ -397,6 +406,7 @@ impl Registers<'_> {
             group.sealed = group.sealed.max(counter);
         }
 
+        // The row counts as a write in flight until `leave`, so a wait for the earlier writes includes it.
         let period = self.core.writes.in_flight.begin();
         let core = self.core.clone();
         let done = Box::new(move |_| core.writes.in_flight.leave(period));

@@ -33,7 +33,8 @@ use value_cache::ValueCache;
 pub(super) struct WritePath {
     /// Decides which writes the disk still has room for.
     pub(super) guard: DiskGuard,
-    /// The locks of the keys, with the writes that are still in the queue (S1).
+    /// The locks of the keys, with the writes that are still in the engine's queue. The next write of a key builds on
+    /// those (S1).
     pub(super) stripes: Stripes,
     /// Lets a caller wait for the writes that began before it.
     pub(super) in_flight: InFlightWrites,
@@ -43,6 +44,7 @@ pub(super) struct WritePath {
     pub(super) sync_progress: SyncProgress,
     /// The envelopes that were written or read lately.
     pub(super) value_cache: ValueCache,
+    /// Passes writes on to the watches.
     observer: OnceLock<Arc<dyn WriteObserver>>,
 }
 
@@ -68,6 +70,7 @@ impl WritePath {
     /// Whether the disk has room for this kind of write. New values must leave a *reserve* of free space, which deletes
     /// may use.
     pub(super) fn has_room(&self, engine: &dyn Engine, needed: AllowedWrites) -> bool {
+        // The kinds are ordered: `Nothing` < `Deletes` < `Everything`. A write that needs `Nothing` always has room.
         let is_allowed = self.guard.allowed() >= needed;
         match needed {
             AllowedWrites::Everything => is_allowed && !engine.is_short_of_space(),
@@ -79,6 +82,7 @@ impl WritePath {
     /// The default reserve exists only for the engine, so the engine decides how much of it deletes may take. If the
     /// operator has set a larger reserve, it is meant for other programs too, and deletes must not use it up.
     fn lets_deletes_use_whole_reserve(&self, engine: &dyn Engine) -> bool {
+        // `share_bytes` is the size of the default reserve.
         engine.has_room_for_deletes() && self.guard.reserve_bytes() <= self.guard.share_bytes()
     }
 }

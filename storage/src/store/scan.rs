@@ -3,6 +3,9 @@
 //! Reads see only *published* rows, whose writes have left the engine's queue. A read of a key looks in the cache of
 //! recent values, and then in the engine. The result is a vote in a quorum only if this node can vouch for it: if the
 //! row is damaged, or the partition may lack acknowledged writes, the key is [`Stored::Unknown`], never missing (S3).
+//!
+//! A *page* is the rows that one call of a scan returns. A row's key begins with the key's token, so a range of tokens
+//! is a range of rows.
 
 use std::convert::Infallible;
 
@@ -66,6 +69,9 @@ impl StoreCore {
     }
 
     /// Takes a key from the cache of recent values, or else calls `look_up` and adds the row to the cache.
+    ///
+    /// `look_up` returns the row, or `Found::InSummary` if the small summary that the engine keeps of a large row was
+    /// enough for the caller. A summary is not cached. `None` if `look_up` returns `None`.
     pub(super) fn read_cached<T>(
         &self,
         key: &Key,
@@ -78,6 +84,7 @@ impl StoreCore {
 
         // The row may be cached only if no write of its stripe is queued during the read. Otherwise it could replace a
         // newer value in the cache.
+        // A stripe is a set of keys that share a write lock. Its version is `None` while one of their writes is queued.
         let stripe_version =
             if self.writes.value_cache.is_enabled() { self.writes.stripes.version(key.token()) } else { None };
 
@@ -169,12 +176,14 @@ impl StoreCore {
         };
 
         if let Ok(Some(envelope)) = &row {
+            // Remembers very large rows, so that they can be reported to operators.
             self.recovery.troubled.note_read(&self.siblings, key, envelope);
         }
         Some(row)
     }
 
-    /// See [`Store::scan_tokens`](super::Store::scan_tokens).
+    /// Returns the rows between two tokens, both inclusive, that follow the row key `after`. The page ends at
+    /// `rows_max` rows, or once it has `bytes_max` bytes.
     pub(super) fn scan(
         &self,
         (first, last): (Token, Token),
@@ -208,6 +217,7 @@ impl StoreCore {
                     }
                     Err(_) => {
                         page.damaged += 1;
+                        // Background work then moves the row aside, and has the partition refilled.
                         self.recovery.troubled.note_undecodable(&row);
                         self.counters.note_damage();
                     }
@@ -224,6 +234,7 @@ impl StoreCore {
 
     /// Whether this node has every write that it has acknowledged for this bucket in the partition of this token.
     pub(super) fn is_trusted(&self, token: Token, bucket: &str) -> bool {
+        // A partition may so far be refilled only for the buckets with up to some N, so the bucket's N matters.
         let replication_factor = || match self.serving.get() {
             Some(serving) => serving.stable.n_of(bucket),
             None => u8::MAX,

@@ -42,13 +42,15 @@ pub struct StoreStatus {
     pub expired_documents_bytes: u64,
     /// Partitions that may lack writes, so that their reads do not count in a quorum.
     pub untrusted_partitions: usize,
-    /// Engines that were moved aside and are still in the directory.
+    /// Damaged engines that were moved aside and are still in the data directory.
     pub quarantined_engines: usize,
     /// Partitions whose Merkle tree is ready.
     pub digests_ready: usize,
     /// Partitions without anti-entropy, because the scan for their Merkle tree failed. It is retried.
     pub digests_failed: usize,
+    /// Writes of rows that are still in the engine's queue.
     pub pending_writes: usize,
+    /// Whether the disk is so full that writes are refused.
     pub low_disk: bool,
     /// Whether a move, a repair or a hint has lately been refused for lack of [room](Store::copy_room_bytes).
     pub are_copies_paused: bool,
@@ -157,6 +159,8 @@ pub(super) fn add_one(counter: &AtomicU64) {
 impl Store {
     /// The bytes that moves and repairs may add. Negative if the disk is beyond their limit, and `None` if the file
     /// system does not tell its size. Does not wait for the disk.
+    ///
+    /// A *move* copies a partition to a new replica. Such copies stop before they take the space that clients need.
     pub fn copy_room_bytes(&self) -> Option<i64> {
         let engine = self.core.engine.status();
         self.core.writes.guard.copies.bytes(engine.data_bytes())

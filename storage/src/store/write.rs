@@ -8,6 +8,15 @@
 //!    it, such as index entries and hints. It then releases the lock.
 //! 4. When the batch is written or has failed, the writer's thread calls [`StoreCore::finish`]. That updates the Merkle
 //!    tree and the cache, informs the watches, and acknowledges the write.
+//!
+//! A write holds a `KeyAccess` from step 1 to step 3. It has the key's lock (`stripe`, which also lists the queued
+//! writes of the keys that share the lock), the bucket's rule (`gate`), its secondary indexes (`indexing`), the kind of
+//! free space that the write needs (`room`), and the `session`: the storage instance, and the engine's *generation*.
+//! That generation is not a bucket's. It rises whenever a write fails, and the engine then refuses batches that were
+//! built under an earlier one.
+//!
+//! A row is *published* once reads can see it. A write is *in flight* until step 4, and other work can wait for the
+//! writes that are in flight.
 
 mod access;
 
@@ -45,11 +54,14 @@ pub(super) use access::{KeyAccess, PendingWrite, StoredState};
 
 /// A row to be queued.
 pub(super) struct QueuedRow {
+    /// The old row's digest, if it has one, which the Merkle tree must remove.
     pub(super) replaced: ReplacedRow,
     /// The new envelope. Empty if the row is removed.
     pub(super) object: Bytes,
     pub(super) durability: Durability,
+    /// The hints for replicas that are down.
     pub(super) hints: SmallVec<HintRow, 1>,
+    /// The change to the entries by which the store finds the row: its name for listings, its expiry times, and so on.
     pub(super) index: IndexChange,
     pub(super) cause: Cause,
 }
@@ -69,6 +81,8 @@ pub(super) enum Cause {
 impl Cause {
     /// The cause of a register's next version. A refusal or a new leader may write the present version again. Watches
     /// are not told of that, because this disk reported the write when it first stored it.
+    ///
+    /// An `Appearance` is what clients can observe of a register: which client's write it holds, and when that expires.
     pub(super) fn of_register(before: Appearance, after: Appearance) -> Self {
         if before == after { Self::Upkeep } else { Self::Write }
     }
@@ -85,8 +99,9 @@ struct WriteInFlight {
     digest: Option<u64>,
     /// The highest counter of each storage instance in the new object.
     counters: Counters,
+    /// Identifies the count of writes in flight that includes this one.
     period: WritePeriod,
-    /// Set for a write with an fsync.
+    /// Set for a write with an fsync: the earlier writes that this fsync also makes durable.
     sync_point: Option<SyncPoint>,
     /// The hints in the same batch, for replicas that are down.
     hints: SmallVec<QueuedHint, 1>,
@@ -135,6 +150,8 @@ impl Store {
         let (access, state) = core.admit(key, Writer::Eventual, None, planned, mode)?;
         access.room.set(room);
 
+        // These checks refuse a write that would parse much JSON but may not wait, a plain value in a bucket of
+        // documents or the reverse, and a client's write while the bucket is being converted.
         core.recovery.troubled.check_json(&access, key, &state, WriteInput::Change(Some(change)), mode)?;
         access.gate.check_kind(change)?;
         access.gate.check_author(&change.metadata)?;
@@ -163,6 +180,7 @@ impl StoreCore {
         };
         let entries_before = IndexEntries::of(&object);
 
+        // The facts are what the rules need besides the row, such as the time and the stable context.
         let knowledge = KeyKnowledge::of(self, key)?;
         let facts = knowledge.facts(access.session, self.clock.now_us());
         let Applied { row, mut updated, includes_old_receipts } =
@@ -175,6 +193,7 @@ impl StoreCore {
         };
 
         let mut index = IndexChange { before: Some(entries_before), after: IndexEntries::of(&row) };
+        // In a partition that has lost writes, the stored entries may not match the old row, so they count as unknown.
         index.forget_unless(facts.is_trusted);
 
         let hints = self.hints_for_batch(key, &updated.object, hints);
@@ -185,6 +204,7 @@ impl StoreCore {
         self.commit(access, key, new_row, done)?;
 
         add_one(&self.counters.updates);
+        // Informs the simulator's checkers. It does nothing in a real node.
         tell(|| (key.clone(), change.clone(), updated.clone()));
         Ok(updated)
     }
@@ -236,6 +256,7 @@ impl StoreCore {
         let KeyAccess { stripe, session, entered, indexing, gate, stored_bytes, room } = access;
         let QueuedRow { replaced, object, durability, hints, index, cause } = row;
 
+        // Before cluster version 8 ("exact writes"), a row above 64 MiB cannot be stored or sent.
         if object.len() > super::LARGE_ROW_BYTES && !self.features.has_exact_writes() {
             return Err(EngineError::Write(format!("the row of {key:?} is too large for this cluster version")).into());
         }
@@ -248,6 +269,7 @@ impl StoreCore {
         let digest = Object::digest(&object);
         let period = entered.into_period();
 
+        // A row from a partition transfer. `Interval` means that it is acknowledged without an fsync.
         let is_bulk_copy = durability == Durability::Interval && matches!(cause, Cause::Copy(_));
         let sync_point = if is_bulk_copy {
             self.writes.sync_progress.begin_copy();
@@ -270,6 +292,7 @@ impl StoreCore {
 
         let mut batch = batch_of_row(&row_key, object, entries, &index, feed_entries);
         if is_large {
+            // The mark makes the node report the key to operators.
             batch.push(troubled_keys::mark(&row_key, digest));
         }
         let hints = self.push_hints(&stripe, session, hints, durability, &mut batch);

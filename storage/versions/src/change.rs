@@ -5,6 +5,9 @@
 //!
 //! One request can have several *attempts*, because a client or a forwarding node that gets no response tries again.
 //! [`Attempt`] has what a replica needs to apply the request only once.
+//!
+//! `Findings` has what the coordinator has learnt by reading other replicas before the write. A *conversion* changes a
+//! bucket's mode or N, and writes its keys again. A client's *token* is its encoded context.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -76,9 +79,11 @@ pub struct Attempt {
     pub series: Option<Series>,
     /// The [citations](Object::citations) that came with the client's context. Only from cluster version 8 on.
     pub citations: Bytes,
-    /// In the write of a conversion: the [requests that the key inherits](Object::requests_to_inherit).
+    /// In the write of a conversion: the key's latest requests with an `Idempotency-Key`, so that their retries are
+    /// still recognised afterwards.
     pub inherited: Bytes,
-    /// The [fingerprint](crate::Receipt::fingerprint) of the request. Only from cluster version 9 on.
+    /// A hash of the request's `Idempotency-Key` and content, which tells a retry from another request with the same
+    /// id. Only from cluster version 9 on.
     pub fingerprint: Option<NonZeroU64>,
     /// The position of the request, if it is a line of a batch. Only from cluster version 9 on.
     pub position: Option<LinePosition>,
@@ -105,9 +110,11 @@ pub struct Findings {
     pub is_weak: bool,
     /// Whether the replicas that were read are a majority of one site only.
     pub is_local: bool,
-    /// Whether the store must decide with what was learnt. Otherwise it can ask for more by refusing with `Behind`.
+    /// Whether the store must decide with what was learnt. Otherwise it can refuse with the error `Behind`, which asks
+    /// the coordinator to read more from the other replicas.
     pub is_final: bool,
-    /// If the write is made a second time, to replace versions that it had missed: the dot of its first round.
+    /// If the write is made a second time, to replace versions that it had missed: the dot that it got the first time.
+    /// This round has nothing to do with a leader's.
     pub first_round: Option<Dot>,
 }
 
@@ -179,7 +186,7 @@ pub struct Updated {
     pub object: Bytes,
     /// The dot of the write.
     pub dot: Dot,
-    /// The context for the response (V6).
+    /// The context for the response. It covers no sibling that the client has not seen (V6).
     pub context: CausalContext,
     /// The number of versions that a reader gets after the write, including this one but no tombstones or expired
     /// versions.
@@ -192,7 +199,8 @@ pub struct Updated {
     pub hinted: u8,
     /// Whether the document [has counters](Object::has_counters).
     pub has_counters: bool,
-    /// The receipts that the client's token must cite (V14).
+    /// The receipts that the client's token must cite, so that its next write also replaces late retries of these
+    /// requests (V14).
     pub citations: Citations,
     /// Whether this is the response of an earlier attempt. The store cannot tell whether the client or a forwarding
     /// node has made that attempt.

@@ -14,7 +14,8 @@ pub enum Condition {
     Present,
     /// `If-Match: "…", "…"`: the current versions have one of these ETags. Never true for a key without a value.
     AnyOf(Box<[ETag]>),
-    /// The key shows only the version with this ETag, and the write only gives it a new TTL (V9).
+    /// The key shows only the version with this ETag, and the write only gives it a new TTL, without creating a new
+    /// version (V9).
     Renewing(ETag),
     /// The key has a JSON value whose fields pass all these tests. Only for registers, from cluster version 9 on.
     Fields(Box<[FieldTest]>),
@@ -28,6 +29,7 @@ impl Condition {
 
     /// Returns true if the condition holds for the object at this time (µs since 1970).
     pub fn holds(&self, object: &Object, now_us: u64, conflict: Conflict) -> bool {
+        // `shown` returns the versions that a reader gets under the bucket's conflict policy.
         let has_value = || object.shown(now_us, conflict).next().is_some();
         match self {
             Self::Absent => !has_value(),
@@ -60,6 +62,7 @@ fn matches_any(etags: &[ETag], object: &Object, now_us: u64, conflict: Conflict)
     // attempt.
     let mut shown = object.shown(now_us, conflict);
     let Some(version) = shown.next() else { return false };
+    // A `write_id` of 0 means that the request had no id, so no other attempt of it can be known.
     if version.metadata.write_id == 0 || shown.next().is_some() {
         return false;
     }

@@ -7,6 +7,9 @@
 //! the vector is the range 1..=c, and a dot is the range of its own counter. But ranges can also express "everything
 //! except one unseen sibling" in two entries, whereas a vector plus dots would grow with every write of a client that
 //! never reads (`docs/decisions/0003-dotted-version-vectors.md`).
+//!
+//! Clients get a context in a *token*, the text of the `Rondo-Context` header, whose size is limited. `fitted` and
+//! `thin_out` keep a client's context small by leaving out ranges.
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -175,6 +178,9 @@ impl CausalContext {
 
     /// Shortens each range from its beginning, as far as `known` covers it. No range is split, so the context never
     /// grows.
+    ///
+    /// For example, if `known` covers the counters 1 to 5, the range 3 to 9 becomes 6 to 9. The range 3 to 9 stays as
+    /// it is if `known` covers only 5 to 7.
     pub(crate) fn settle(&mut self, known: &Self) {
         for range in &mut self.ranges {
             if let Some(covering) = known.range_at(range.actor, range.after + 1)

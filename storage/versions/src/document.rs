@@ -165,6 +165,9 @@ impl Document {
     }
 
     /// Derives the one sibling that stands for the document, ignoring the `redundant` heads. `None` without entries.
+    ///
+    /// A head is *redundant* if it adds only a second attempt of a request that another head includes. It must not
+    /// change the ETag.
     fn version(&self, life: &Life, redundant: &[Dot]) -> Option<Sibling> {
         let mut heads: Vec<_> = life.heads.iter().filter(|head| !redundant.contains(&head.dot)).collect();
         heads.sort_unstable_by_key(|head| (head.is_deletion, head.dot));
@@ -182,6 +185,7 @@ impl Document {
 
         let value = self.placeholder_value(life);
         if value.is_some() {
+            // The user's metadata comes from the latest write of this life that has any. `rank` orders entries by time.
             let at_root = self.entries.iter().take_while(|entry| entry.path.is_empty());
             let user = at_root.filter(|entry| entry.kind == Kind::Meta && life.has(entry)).max_by_key(Entry::rank);
             metadata.user = user.and_then(|entry| envelope::decode_user(entry.data).ok()).unwrap_or_default();
@@ -281,6 +285,9 @@ impl Object {
     }
 
     /// The [seen fields](Self::seen_fields) in the form that all members of a cluster with this version can read.
+    ///
+    /// They must fit into the response's headers, so the size of `seen` and of the metadata limits the number of
+    /// hashes.
     pub fn seen_fields_at(&self, version: ClusterVersion, seen: &CausalContext) -> Vec<u8> {
         let Some(sibling) = self.document_sibling() else { return Vec::new() };
 

@@ -4,6 +4,10 @@
 //!
 //! [`UntrustedPartitions`] is the form that is stored in the data directory. [`ReadEligibility`] holds it in memory,
 //! and every read checks it.
+//!
+//! A partition can also be *partly trusted*: it has been refilled for the buckets whose replication factor N is at most
+//! some number. Reads in those buckets count again, while reads in buckets with a higher N do not yet. A token here is
+//! the hash of a key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -3,6 +3,9 @@
 //! the tasks.
 //!
 //! One task is also implemented here: building the missing Merkle trees by scanning their partitions.
+//!
+//! Each partition has a Merkle tree of its rows' digests, which anti-entropy compares between replicas. A *page* is the
+//! rows that one step reads. A `PagedPass` runs a task over many rows, and remembers its position between steps.
 
 use std::collections::BTreeMap;
 
@@ -46,9 +49,9 @@ struct PendingScan {
 pub(in crate::store) struct Passes {
     /// Merges the readable rows of damaged engines that were moved aside.
     quarantine: QuarantineReader,
-    /// Repairs damaged ranges of the names index.
+    /// Repairs damaged ranges of the names index, which has the keys in byte order for listings.
     names: PagedPass<NameIndexRepair>,
-    /// Removes the rows of a bucket's ended generations.
+    /// Removes the rows of a bucket's ended generations, which were written before its mode changed.
     sweep: PagedPass<Sweep>,
     /// Builds missing Merkle trees.
     tree_scan: Option<PendingScan>,
@@ -111,6 +114,7 @@ impl Recovery<'_> {
 
     /// Takes one step towards complete Merkle trees.
     fn tree_step(&self, pending: &mut Option<PendingScan>) -> Rebuild {
+        // `serving` has the state of each partition. It is unset until the store begins to serve.
         let Some(serving) = self.core.serving.get() else { return Rebuild::Waiting };
 
         // Trees that were restored from the engine's last flush first catch up with the writes since that flush.
@@ -124,6 +128,7 @@ impl Recovery<'_> {
             Some(scan) => scan,
             None => {
                 let now = self.core.clock.seconds();
+                // The trees choose a partition that needs a scan, and name the last row that was scanned in it.
                 let Some((partition, after)) = serving.trees.begin_page(now) else { return Rebuild::Finished };
                 let Some(page) = self.read_page(serving.trees.partitions(), partition, &after) else {
                     serving.trees.fail(partition, now);
@@ -157,6 +162,7 @@ impl Recovery<'_> {
         };
         let upto = rows.last().map(|(row, _)| row.clone());
 
+        // Besides the digests, the page reports the highest dot counter of each storage instance in its rows.
         let mut digests = Vec::with_capacity(rows.len());
         let mut highest_counters: BTreeMap<ActorId, u64> = BTreeMap::new();
         for (row, scanned) in rows {
@@ -174,6 +180,7 @@ impl Recovery<'_> {
 
             // The scan also restores missing entries in the indexes of dead rows and of transaction intents.
             match summary.content {
+                // A dead row has only deleted or expired versions. Its entry lets reaping find it.
                 Content::Nothing => self.core.add_dead_row(&row),
                 Content::Value => {}
                 Content::Intent => self.core.add_entry(intent_row(&row)),

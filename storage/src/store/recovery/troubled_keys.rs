@@ -9,6 +9,11 @@
 //!
 //! Reads only note such rows in memory. A background *review* every few seconds does the writing. It also removes the
 //! marks of rows that have changed, and publishes the keys that remain.
+//!
+//! `Keyspace::Meta` is the part of the engine that holds the store's bookkeeping, apart from the objects.
+//!
+//! This file also remembers *bulky* keys, whose rows take long to read or parse even on a good disk. They need no
+//! client's write. They are noted so that a slow request for one of them is not taken as a sign of a sick disk.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -80,6 +85,7 @@ impl TroubledKeys {
         if envelope.len() > BULKY_BYTES {
             self.note_bulky(key);
         }
+        // `note_row` remembers the size of the siblings, and returns whether the row is large enough to be reported.
         if siblings.note_row(key, envelope) {
             keep_for_review(&self.large, key.row());
         }
@@ -185,6 +191,9 @@ impl Recovery<'_> {
     }
 
     fn mark_if_large(&self, key: &Key) -> Result<(), StoreError> {
+        // `access` locks the key, and `Epoch::ANY` makes that independent of the topology. The lock's `stripe` lists
+        // the writes that still wait for the engine. `session.generation` is the engine's generation, which rises with
+        // each failed write, and not a bucket's.
         let access = self.core.access(key, Epoch::ANY, IoMode::Blocking)?;
 
         // A queued write brings its own mark.
@@ -256,12 +265,14 @@ impl Recovery<'_> {
             ?key,
             "a row cannot be decoded: it is set aside, and the other replicas will refill its partition"
         );
+        // From here on, reads of the partition do not count in a quorum until it has been refilled.
         self.core.record_lost_row(key)?;
 
         // The copy is queued before the removal. If it fails, the engine fails the removal too (E6).
         let writes = SmallVec::from([mark(key.row(), None), meta_write(ASIDE, key.row(), row_bytes)]);
         self.core.write_entries(writes, access.session.generation, Durability::Interval)?;
 
+        // An empty `object` removes the row. `Cause::Upkeep` keeps the removal from being reported to watches.
         let removal = QueuedRow {
             replaced: ReplacedRow::Unreadable,
             object: Bytes::new(),

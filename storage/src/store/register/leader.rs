@@ -6,6 +6,10 @@
 //!
 //! 1. [`Registers::propose`] returns [`StoreError::FirstTouch`].
 //! 2. The coordinator reads the key from a majority, and calls `propose` again with the result, a [`MajorityRead`].
+//!
+//! A version is *decided* once a majority of the replicas has it. A *counter* is the number in a version's dot: the
+//! round, followed by a sequence number. A *group* here is the keys that share a leader, which are those of one
+//! partition in buckets with the same N.
 
 use std::sync::Arc;
 
@@ -28,6 +32,7 @@ use crate::versions::{ActorId, Dot, Object, Round};
 /// What the leader knows when it touches a key for the first time in its round.
 #[derive(Clone, Copy)]
 struct FirstTouch<'a> {
+    /// What the coordinator has read from a majority.
     consulted: &'a MajorityRead,
     /// The digest of the leader's own copy. `None` if it has none.
     own_digest: Option<u64>,
@@ -42,7 +47,9 @@ impl FirstTouch<'_> {
 
 impl Registers<'_> {
     /// Carries out a request as the leader of the key (S8). `consulted` is needed after a [`StoreError::FirstTouch`].
-    /// See [`update`](crate::store::Store::update) for `planned`, `mode` and `claim`.
+    ///
+    /// `planned` is the epoch with which the request was planned, and `mode` says whether the call may wait for the
+    /// disk. `claim` returns the callback for the end of the local write, or `None` if the caller has given up.
     ///
     /// # Errors
     /// [`StoreError::NotLeader`], with the round that this node has promised: first get the promise of a majority, and
@@ -60,13 +67,18 @@ impl Registers<'_> {
         core.check_space(proposal.room())?;
         let serving = core.serving()?;
 
+        // `admit` locks the key and reads its stored state. `access` holds the lock, and `access.gate` has the bucket's
+        // present rule.
         let (access, state) = core.admit(key, Writer::Leader(proposal.n), None, planned, mode)?;
         if let Some(change) = proposal.change() {
+            // A client may not write while the bucket is being converted, and a conversion may write only then.
             access.gate.check_author(&change.metadata)?;
         }
         access.room.set(proposal.room());
+        // A write that would parse much JSON is refused here if it may not wait, and is repeated on a disk thread.
         core.recovery.troubled.check_json(&access, key, &state, WriteInput::Change(proposal.change()), mode)?;
 
+        // A node that may have lost writes in this partition cannot lead until it is refilled.
         if !core.recovery.eligibility.covers_bucket(key.token(), || proposal.n.get()) {
             return Err(StoreError::Distrusted);
         }
@@ -127,11 +139,14 @@ impl StoreCore {
             return Err(StoreError::UnknownTime);
         }
 
+        // The verdict either describes the next version (`Write`), or leaves the register as it is (`Keep`), as for a
+        // read or a failed condition.
         let verdict = if proposal.operation.writes() {
             let knowledge = KeyKnowledge::of(self, &proposal.key)?;
             let facts = knowledge.facts(access.session, now_us);
             let verdict = evaluate(&current, &proposal.operation, proposal.attempted_after, &facts)
                 .map_err(|refusal| self.counters.refused(refusal))?;
+            // A transaction may be told that the key is locked, so that a request that has waited longer goes first.
             self.registers.waiters.arbitrate(proposal, verdict, || self.clock.steady())
         } else {
             Verdict::READ
@@ -202,6 +217,7 @@ impl StoreCore {
     ) -> Result<Bytes, StoreError> {
         let key = &proposal.key;
         let mut index = IndexChange { before: Some(IndexEntries::of(&local.object)), after: IndexEntries::of(object) };
+        // In a partition that has lost writes, the stored entries may not match the old copy, so they count as unknown.
         index.forget_unless(self.recovery.eligibility.covers(key.token()));
 
         let envelope = object.encode();
@@ -211,6 +227,7 @@ impl StoreCore {
             durability: proposal.durability(),
             hints: SmallVec::new(),
             index,
+            // The appearance is what clients can observe of a register. Watches are told only if it changes.
             cause: Cause::of_register(local.object.appearance(), object.appearance()),
         };
         self.commit(access, key, row, done)?;

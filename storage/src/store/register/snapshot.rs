@@ -23,6 +23,8 @@ pub struct RegisterSnapshot {
 
 impl Registers<'_> {
     /// Takes a snapshot of all published writes. It copies nothing, and does not wait for the disk.
+    ///
+    /// A write is *published* once reads can see it. The call fails if the disk has no room for new values.
     pub fn snapshot(&self) -> Result<RegisterSnapshot, StoreError> {
         self.core.check_space(AllowedWrites::Everything)?;
         let objects = self.core.engine.pin_objects()?;

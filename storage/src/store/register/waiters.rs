@@ -48,7 +48,8 @@ struct Requester {
 /// A request that was turned away.
 struct Waiter {
     request: Requester,
-    /// The latest intent that has blocked it.
+    /// The latest intent that has blocked it. A `Serial` identifies an intent of a key, and later intents have higher
+    /// ones.
     blocked_by: Serial,
     /// Whether another transaction has got the key while it waited. Only then is the key kept free for it, because a
     /// key that is kept free stands idle until the waiter polls.
@@ -59,6 +60,9 @@ struct Waiter {
 impl Waiters {
     /// Returns the verdict, or `Locked` if the request is a transaction that has to let another request go first. Call
     /// it with the key locked. `now` returns the time on the steady clock.
+    ///
+    /// The verdict is the leader's decision on the request: to write a new version (`Write`), or to leave the register
+    /// as it is (`Keep`). The steady clock is one that never jumps.
     pub(super) fn arbitrate<'a>(
         &self,
         proposal: &Proposal,
@@ -111,6 +115,8 @@ impl Waiters {
 impl Requester {
     /// `None` for a request that carries no change, such as a read.
     fn of(proposal: &Proposal) -> Option<Self> {
+        // `Prepare` is a transaction's request to lock the key. A bit of its attempt number marks a retry after an
+        // abort.
         let was_aborted = match &proposal.operation {
             Operation::Prepare(prepare) => prepare.attempt & Prepare::AFTER_ABORT != 0,
             _ => false,

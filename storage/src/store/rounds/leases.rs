@@ -13,6 +13,10 @@
 //!
 //! A replica that has just started, or has replaced another one, does not know what was granted before. It waits for
 //! the length of a lease before it promises a new round.
+//!
+//! A lease covers a *group*: the keys that share a leader, which are those of one partition in buckets with the same N.
+//! Times are on the *steady* clock, which never jumps. `planned` is the epoch of the topology with which a request was
+//! planned; a call fails if the partition's replicas have changed since.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -116,6 +120,7 @@ impl Registers<'_> {
         }
 
         let rounds = &mut serving.rounds.lock(group.partition)[index_of(group)];
+        // This replica must have promised exactly this round, and have all versions of earlier rounds on disk.
         rounds.check_follows(round)?;
 
         let now = self.core.clock.steady();
@@ -162,6 +167,7 @@ impl Registers<'_> {
         let object = Object::decode_verified(&envelope).ok()?;
 
         // A majority must have confirmed exactly this version in this round.
+        // `self.latest` caches, for each key, the latest version that a majority is known to have.
         let version = KnownVersion { dot: object.register()?.dot, confirmed_in: round };
         if self.latest.get(key) != Some(version) {
             return None;

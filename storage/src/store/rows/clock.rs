@@ -5,6 +5,10 @@
 //!   clock disagrees with most members. A wrong clock would otherwise expire values too early.
 //! - [`DotClock`] issues the counters of dots. It is a hybrid logical clock (after Kulkarni et al., "Logical Physical
 //!   Clocks", 2014).
+//!
+//! A clock is *steady* if it counts from an arbitrary moment and never jumps. Besides the present time, `ClusterClock`
+//! keeps the times of the slowest and the fastest member, the *agreed* time up to which expired values may be dropped,
+//! and a count of seconds that schedules background work.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -55,7 +59,7 @@ pub struct ClusterClock {
     lead_us: AtomicU64,
     /// How far the fastest one is ahead.
     lag_us: AtomicU64,
-    /// See [`Store::set_agreed_time`](crate::store::Store::set_agreed_time).
+    /// The time that the members agree on, in µs since 1970. Values that have expired by then may be dropped.
     agreed_us: AtomicU64,
     /// The number of [ticks](crate::store::Store::tick) so far. Background work is scheduled by it.
     seconds: AtomicU64,

@@ -4,6 +4,9 @@
 //! little more than the row's digest. A longer one contains the row's [`Head`]: the object without its values. That is
 //! enough for a read that needs only the digest, and for a write that removes all of the old values anyway. In all
 //! other cases, the whole row is read.
+//!
+//! A result is a *vote* if it may count towards a quorum. That requires that this node has lost no writes of the key,
+//! and that the row is of its bucket's present generation. `mode` says whether a call may wait for the disk.
 
 use bytes::Bytes;
 use rondo_ring::Epoch;
@@ -46,6 +49,7 @@ impl Store {
         let look_up = || core.summary_or_row(key, mode, |summary| core.digest_for_request(key, summary));
 
         let found = core.read_cached(key, look_up).ok_or(StoreError::NeedsDisk)?;
+        // Fails if the key's replicas have changed since the epoch `planned`, with which the request was planned.
         core.unless_moved(key, planned, found)
     }
 
@@ -117,6 +121,9 @@ impl StoreCore {
     }
 
     /// Reads the published row for a write, or only its head if the write removes all of its values.
+    ///
+    /// The *published* row is the one that reads see. `access` holds the key's lock, with the bucket's rule (`gate`)
+    /// and its secondary indexes (`indexing`). `None` only if the disk has to be read and `mode` does not allow it.
     pub(in crate::store) fn head_or_row_for_write(
         &self,
         access: &KeyAccess<'_>,

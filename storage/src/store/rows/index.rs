@@ -10,6 +10,13 @@
 //!
 //! A write computes the [`IndexEntries`] of the old and the new object, and [`IndexChange::write`] adds the difference
 //! to its batch.
+//!
+//! A row's key is the key's token, followed by its name. Names are stored in `Keyspace::Names`, and the other entries
+//! in `Keyspace::Meta`, the part of the engine for bookkeeping.
+//!
+//! Two more things are derived here. The *mark* of transactions is one number for the whole disk, which changes
+//! whenever an intent that may change keys is stored; a backup compares it before and after its copy. And `Counters`
+//! are the highest dot counters in an object, from which the replicas agree on the partition's stable context.
 
 use bytes::Bytes;
 use rondo_ring::Token;

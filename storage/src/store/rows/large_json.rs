@@ -2,6 +2,9 @@
 //!
 //! Every write calls [`TroubledKeys::check_json`] once it has read the stored row. If the write is non-blocking and
 //! would parse much JSON, it is refused as [`StoreError::NeedsDisk`], and the caller repeats it on a disk thread.
+//!
+//! The method belongs to `TroubledKeys` because that type remembers the *bulky* keys, on which work is slow even with a
+//! good disk.
 
 use bytes::Bytes;
 
@@ -42,6 +45,8 @@ impl TroubledKeys {
             _ => 0,
         };
 
+        // `access` is the key's lock. Its `gate` has the bucket's rule, and `indexing` is set if the bucket has
+        // indexes.
         let reads_json = input_reads_json || access.gate.holds_documents() || access.indexing.is_some();
         let is_large = input_bytes.max(stored_bytes) > LARGE_JSON_BYTES;
         if !reads_json || !is_large {

@@ -49,6 +49,7 @@ impl Store {
         loop {
             let entries = self.core.engine.scan(Keyspace::Meta, &from, Some(&to), PAGE_ROWS)?;
             let Some((last, _)) = entries.last() else { return Ok(()) };
+            // Appending a zero byte gives the smallest key after the last one.
             from = [last, &[0][..]].concat().into();
 
             let mut observed = Vec::new();
@@ -61,6 +62,7 @@ impl Store {
                 }
             }
 
+            // Load the rows together, so that the loop does not wait for the disk once for each key.
             self.prefetch(observed.iter().map(|(key, _)| key.row()), RowPart::Whole);
             for (key, at_us) in observed {
                 if let Stored::Found(envelope) = self.core.read_uncached(&key) {

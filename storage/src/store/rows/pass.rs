@@ -3,6 +3,8 @@
 //! A [`Job`] says what to read and what to do with it. [`PagedPass`] drives the job: it reads a page, waits for the
 //! writes that follow from the page, and reads the next. After a failure it pauses and starts over, because it cannot
 //! tell which of its writes were lost.
+//!
+//! A *pass* is one run over all rows of a subject, such as a partition. A *page* is the rows that one step of it reads.
 
 use std::sync::Arc;
 
@@ -79,6 +81,9 @@ impl<J: Job> PagedPass<J> {
     }
 
     /// Works on the next page. Returns [`Rebuild::Finished`] if no pass is due, and during a pause.
+    ///
+    /// Returns `Rebuild::Waiting` while the writes that the next page must see are not done, and otherwise
+    /// `Rebuild::Advanced`, also after a failure.
     pub(in crate::store) fn step(&mut self, store: &Arc<StoreCore>) -> Rebuild {
         let now = store.clock.seconds();
         if self.running.is_none() && self.backoff.is_over(now) {

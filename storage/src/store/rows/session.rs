@@ -9,6 +9,9 @@
 //!
 //! So n1 continues as a new instance. The engine's *generation*, which rises with every failed write, tells it when.
 //! The instance is also replaced when a partition in which it has written is lost or removed.
+//!
+//! A *session* is the pair of an engine generation and the instance that goes with it. A *stored object* is the copy on
+//! which a write builds: a replica's row, or a fallback's hints.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -98,12 +101,13 @@ impl DotSource {
         self.session.lock().actor
     }
 
-    /// See [`DotClock::next`].
+    /// Returns a dot counter above all earlier ones and above `above`, and normally not below the time `now_us`. `None`
+    /// if no counter is left.
     pub(in crate::store) fn next_counter(&self, above: u64, now_us: u64) -> Option<u64> {
         self.counters.next(above, now_us)
     }
 
-    /// See [`DotClock::last`].
+    /// The highest dot counter that was issued so far.
     pub(in crate::store) fn last_counter(&self) -> u64 {
         self.counters.last()
     }

@@ -4,6 +4,9 @@
 //! The sizes come from this node's own rows and from the responses of other nodes. Every request looks them up, so they
 //! are in a hash table of fixed size that takes no lock. It gives only an estimate, because a key can displace another
 //! one. A read that finds more than it has reserved starts again.
+//!
+//! There are two thresholds. Siblings above 64 KiB count in the node's memory budget, and only their sizes are in the
+//! table. A key is reported to operators at a much higher size, `SiblingLimits::large_key_bytes`.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -64,7 +67,7 @@ impl SiblingSizes {
 /// The limit for the siblings of a key, and the sizes of the large ones that this node has met.
 pub(in crate::store) struct SiblingLimits {
     sizes: SiblingSizes,
-    /// See [`Store::limit_siblings`].
+    /// The size of a key's values up to which clients may add siblings.
     bytes_max: AtomicUsize,
 }
 
@@ -90,6 +93,7 @@ impl SiblingLimits {
 
     /// Notes the size of a row that is written or read. Returns whether it is large enough to be reported to operators.
     pub(in crate::store) fn note_row(&self, key: &Key, envelope: &[u8]) -> bool {
+        // `None` unless the row has siblings and is above 64 KiB. `LARGE_ROW_BYTES` is 64 MiB.
         let siblings_bytes = counted_siblings_bytes(envelope);
         self.sizes.note(key, siblings_bytes);
 

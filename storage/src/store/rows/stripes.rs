@@ -7,6 +7,13 @@
 //!    there is one, because the engine does not return that write yet.
 //! 2. It [adds itself](StripeGuard::push) to the list, is queued in the engine, and releases the lock.
 //! 3. When the engine is done with the write, the writer's thread [removes](Stripes::finish) it from the list.
+//!
+//! A write is *published* once the engine returns it to readers. `generation` is the engine's, which rises whenever a
+//! write fails.
+//!
+//! The stripes have two further uses. A reader takes a `StripeVersion` to find out whether a write has raced with its
+//! read, before it caches the value. And each stripe remembers up to which dot counter hints of its keys may have been
+//! removed, which this node needs when it coordinates a write as a fallback.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};

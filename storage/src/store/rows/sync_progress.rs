@@ -9,6 +9,10 @@
 //!
 //! Counters are enough, because an fsync covers all writes that were queued before it. If it covers as many interval
 //! writes as were ever begun, all of them are on disk.
+//!
+//! The other durability, `Durability::Fsync`, makes a write wait for an fsync. A write is *published* once reads can
+//! see it. Peers remember the disk reports, so that a node can find out at its next start whether its disk was replaced
+//! by an older copy.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -122,6 +126,9 @@ impl SyncProgress {
     }
 
     /// The progress for a message about to be sent. The writes in the message must already be queued.
+    ///
+    /// `start` identifies this run of the node. In the result, `turn` is the number of this report, and the writes that
+    /// were sent with a report numbered below `over` are on disk.
     pub(in crate::store) fn progress(&self, start: Start) -> DiskProgress {
         // `durable` must cover the synced reports, so the two are read in the opposite order to that of `on_synced`.
         let reports_synced = self.reports_synced.load(Ordering::SeqCst);

@@ -2,6 +2,10 @@
 //!
 //! The stored state is not always in the engine. A write releases the key's lock as soon as it is queued, so the next
 //! write of the key has to build on the queued one (S1). A row is *published* once the engine returns it to readers.
+//!
+//! Keys that share a lock form a *stripe*, which also lists their queued writes. A write is *in flight* until it is
+//! published or has failed, and work that changes the rules for writes waits for those in flight. The engine's
+//! *generation*, unlike a bucket's, rises whenever a write fails.
 
 use std::cell::Cell;
 
@@ -28,14 +32,16 @@ pub(in crate::store) struct KeyAccess<'a> {
     pub(in crate::store) session: Session,
     /// Counts the write as in flight, from before it was checked against the partition's fence (S5).
     pub(in crate::store) entered: EnteredWrite<'a>,
-    /// The rule of the key's bucket, read once the write was in flight (S10).
+    /// The rule of the key's bucket, such as its generation and whether it is being converted. It is read once the
+    /// write is in flight (S10).
     pub(in crate::store) gate: Gate,
     /// Set if the bucket has indexes. They are looked up once the write is in flight, so the build of a new index
     /// waits for any write that does not know of it.
     pub(in crate::store) indexing: Option<Indexing>,
     /// The length of the envelope that the write builds on, once that has been read. 0 if there is none.
     pub(super) stored_bytes: Cell<usize>,
-    /// The room that the write needs on the disk. By default it may use the reserve, like a delete.
+    /// The room that the write needs on the disk. By default it may use the *reserve*, like a delete. That is the free
+    /// space which new values must leave.
     pub(in crate::store) room: Cell<AllowedWrites>,
 }
 
@@ -45,6 +51,8 @@ pub(in crate::store) enum StoredState {
     /// The key has no row, or the removal of its row is queued.
     Nothing,
     /// A published row whose values were not read. Only for a write that removes all of them ([`OldValues`]).
+    ///
+    /// The *head* is the object without its values, which the engine keeps beside the key of a large row.
     Head(Head),
     /// An envelope and its object. `queued_write` identifies the write that stores it, if that is still in the queue.
     Found { envelope: Bytes, object: Object, queued_write: Option<PendingWrite> },
@@ -73,6 +81,7 @@ impl StoreCore {
             IoMode::Blocking => self.writes.stripes.lock(key),
         };
 
+        // The partition's fence refuses the write if its replicas have changed since the epoch `planned`.
         let passes_fence = || self.accepts_write_of(key, planned);
         let entered = self.writes.in_flight.enter(passes_fence).ok_or(StoreError::Moved)?;
 

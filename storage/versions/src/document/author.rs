@@ -5,6 +5,9 @@
 //!
 //! Each write takes two dots. The first is for its fields. The second is for its *head*, the entry that stands for the
 //! write as a whole and holds the document's TTL.
+//!
+//! A document is stored as *entries*, each a small part of one write, such as the value of one field. From cluster
+//! version 8 on, writes are *exact*: one whose context is too vague to merge it correctly is refused.
 
 use super::entries::Entry;
 use crate::{ActorId, CausalContext, Dot, Metadata};
@@ -17,8 +20,8 @@ pub struct Author<'a> {
     /// A later dot, for the head. A client that has not seen all fields does not get this dot in its context, so it
     /// cannot remove the head of those fields.
     pub head: Dot,
-    /// The row has every write of this instance with a higher counter
-    /// ([`Facts::knows_after`](crate::row::Facts::knows_after)).
+    /// The row has every write of this instance with a higher counter. It is 0 on a replica, which keeps all that it
+    /// wrote. A fallback removes its writes once it has delivered them.
     pub knows_after: u64,
     /// The time in µs since 1970.
     pub now_us: u64,

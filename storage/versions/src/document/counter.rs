@@ -19,6 +19,13 @@
 //! 4. After the merge, readers get 0 + (11 - 10) = 1.
 //!
 //! A field called `counter`, `origin` or `upto` holds the counter of a dot, which tells when an increment was made.
+//!
+//! A document is stored as *entries*, each with a path, a `Kind`, a dot and a few numbers. A *note* is an entry of
+//! `Kind::Taken`. An entry is *stable* once every replica has seen it, and the *author* is the storage instance that
+//! carries out a write. Signed numbers are stored in zigzag encoding.
+//!
+//! Before cluster version 8, the receipts of increments are entries too. One of them can record a *takeover*, in which
+//! a node of release 0.2 moved another instance's tally into its own.
 
 mod endings;
 mod fold;
@@ -49,6 +56,7 @@ pub(super) fn has_removed_runs(entries: &[Entry<'_>]) -> bool {
 impl Object {
     /// Whether this is a document of cluster version 8 with increments, or with notes of removed ones.
     pub fn has_counters(&self) -> bool {
+        // `has_lineage` tells whether any replica has written the document in the form of cluster version 8.
         let entries = &self.as_document().entries;
         entries.iter().any(|entry| matches!(entry.kind, Kind::Tally | Kind::Taken)) && self.has_lineage()
     }
@@ -106,6 +114,7 @@ pub(super) struct Tally<'a> {
 
 impl<'a> Tally<'a> {
     pub(super) fn of(entry: Entry<'a>) -> Self {
+        // `age` is the distance between the dot counters of the run's first and latest increments.
         let [age, total] = entry.numbers();
         let run = Run { actor: entry.dot.actor, origin: entry.dot.counter.saturating_sub(age) };
         Self { entry, run, total: from_zigzag(total) }
@@ -139,8 +148,10 @@ struct TakenPart {
 pub(super) struct Counter<'a> {
     tallies: Vec<Tally<'a>>,
     taken: Vec<Taken<'a>>,
+    /// The increments that must not count, because another instance has carried out the same request.
     voids: Vec<Increment>,
     carries: Vec<Carry<'a>>,
+    /// The receipts from before cluster version 8.
     receipts: Vec<legacy::Receipt<'a>>,
 }
 
@@ -192,6 +203,7 @@ impl<'a> Counter<'a> {
             return 0;
         }
 
+        // Void increments are recorded in entries of their own, or in the old receipts.
         let void: i128 = self.void_amounts(tally.run).chain(self.void_receipts(tally.run)).map(i128::from).sum();
         let carried = self.carry_of(tally.run).map_or(0, |carry| carry.total);
         i128::from(tally.total) + i128::from(carried) - i128::from(taken.total) - void

@@ -11,6 +11,14 @@
 //! - `draft/lives.rs` handles the TTL. A *life* is the writes from the creation of a document to its expiry, and the
 //!   stored entries can still include those of expired lives.
 //! - `draft/marks.rs` maintains the *marks*: entries that record for concurrent writes what this write has done.
+//!
+//! An *entry* is a part of one write: a path, a kind, a dot and data. A *field* is an entry that contributes to the
+//! JSON: an object, a value, or a *tally*, which is the sum of one storage instance's increments. Every write also adds
+//! a *head*, the entry that stands for the whole write and holds the TTL.
+//!
+//! From cluster version 8 on, writes are *exact*: one whose context has too little information for a correct merge is
+//! refused. A removal must also not *tear* an object, which is to leave only the members that a concurrent PUT has
+//! changed (D5). The write *spares* such an object instead.
 
 mod lives;
 mod marks;
@@ -35,10 +43,15 @@ pub(super) struct Draft<'a> {
     /// The entries before the write, sorted.
     pub(super) held: &'a [Entry<'a>],
     /// Tells which of `held` are current at the time of the write, and which have expired.
+    ///
+    /// `life.has` is true for a current entry, and `life.shows` for a current field.
     pub(super) life: &'a Life,
+    /// The storage instance that writes, with its dots and its client's context (`seen`).
     pub(super) author: &'a Author<'a>,
+    /// What the write can rely on in the other replicas, such as their cluster version.
     pub(super) footing: ReplicaAssumptions,
     edit: &'a Edit,
+    /// Hashes of the values that the client has read, and the totals of its counters. They come with its context.
     pub(super) seen_fields: &'a SeenFields,
     receipts: Receipts,
     /// The dots of all attempts of the requests that the client has seen, if those were carried out more than once.
@@ -124,6 +137,7 @@ impl<'a> Draft<'a> {
 
         self.apply_action()?;
 
+        // Record which objects the write has removed, and drop the marks about concurrent values that are gone.
         if self.footing.is_exact {
             self.mark_removed_objects();
             self.forget_overruled();
@@ -267,6 +281,7 @@ impl<'a> Draft<'a> {
         }
 
         if kind.is_value() {
+            // The receipt records the number of values that this attempt has written.
             self.trace.extent += 1;
         }
         self.added.push(Entry { path, kind, dot: self.author.dot, data });
@@ -335,6 +350,7 @@ impl<'a> Draft<'a> {
             return self.take_seen(&Tally::of(entry), seen);
         }
 
+        // An expired value may have to stay, in case an absent replica has renewed its document.
         if self.has_seen(&entry) && !self.keeps_expired_value(&entry) {
             self.remove(index);
         }

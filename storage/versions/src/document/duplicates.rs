@@ -10,6 +10,14 @@
 //!
 //! [`drop_replaced`] prevents that during a merge. [`of_seen`] does the same for a write, and
 //! [`Object::redundant_heads`] keeps a duplicate from changing the ETag.
+//!
+//! An *entry* is a part of one write, such as one value. Each attempt takes two consecutive dots. The second is in its
+//! receipt and in its *head*, the entry that stands for the whole write; `fields_dot` converts it to the first, which
+//! its other entries have. An entry's *counterpart* is the entry that another attempt has written at the same path.
+//!
+//! A *TTL mark* is the entry that keeps a write's TTL in force. A *tally* is the sum of one storage instance's
+//! increments, and a *void* entry subtracts a duplicate increment from it. A `MergeSide` is one of the two copies in a
+//! merge, with its entries and its context.
 
 use rondo_simulation::{mutant, reached};
 
@@ -83,6 +91,7 @@ fn drop_attempts(
     // An object may come from one attempt, and its last member from a later one. So the latest is handled first.
     for attempt in attempts.iter().rev() {
         if other_attempts.iter().any(|concurrent| attempt.outlasts(concurrent)) {
+            // Records that this attempt has taken the place of its duplicates, so that later merges keep it too.
             receipts.supersede(attempt.receipt.id, attempt.receipt.dot);
         } else {
             attempt.drop_from(merged, other, receipts);
@@ -253,11 +262,13 @@ impl Object {
 
 /// Whether the entry is a change that `head` includes and that none of the `others` does, not even by a duplicate.
 fn is_unique_change(entry: Entry<'_>, head: &Head, others: &[&Head], receipts: &Receipts) -> bool {
+    // The range is the TTL mark, the marks of a partial PUT and of a removed field, and the user's metadata.
     let is_change = entry.kind.is_field() || (Kind::TtlMark..=Kind::Meta).contains(&entry.kind);
     if !is_change {
         return false;
     }
 
+    // A head claims its own write, and the earlier writes of the document on which it builds.
     let is_known = |dot| others.iter().any(|other| other.claims(dot));
     if !head.claims(entry.dot) || is_known(entry.dot) {
         return false;

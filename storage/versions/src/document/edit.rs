@@ -4,6 +4,10 @@
 //! applies it to the stored entries. This file answers the questions that come up before and after that, such as
 //! whether the edit needs the copies of other replicas, and which entries it aims at. It can also apply an edit to
 //! plain JSON text.
+//!
+//! A document is stored as a sorted list of *entries*, each with a path, a `Kind` and a dot. A *field* is an entry that
+//! contributes to the JSON. A *head* stands for a whole write and holds the TTL, and a *mark* records what a write has
+//! done. `Fields` is the body of a request in the same form. A *refresh* is what the glossary calls a renewal.
 
 use std::ops::Range;
 
@@ -46,7 +50,8 @@ pub struct Edit {
     pub keeps_ttl: bool,
     /// The most bytes to which the document may grow.
     pub bytes_max: u32,
-    /// The [seen fields](Object::seen_fields) that came with the client's context. Empty if there were none.
+    /// The [seen fields](Object::seen_fields) that came with the client's context: hashes of the values that it has
+    /// read, or the expiry that it was told of. Empty if there were none.
     pub seen_fields: Bytes,
 }
 
@@ -76,6 +81,7 @@ impl Edit {
 
         match &self.action {
             Action::Refresh => !is_alive,
+            // The value here is not a number, but another replica may have replaced it with one.
             Action::Add(path, _) => shown::number_at(&held.entries().to_vec(), path).is_err(),
             Action::Replace(_) | Action::Patch(_) | Action::JsonPatch(_) | Action::Delete => false,
         }
@@ -201,6 +207,7 @@ fn patch_targets(field: Entry<'_>, entries: &[Entry<'_>]) -> Range<usize> {
 
         // An object in a patch replaces the values at its path. An object that is there stays as it is.
         let at_path = entries::range_at(entries, field.path);
+        // The entries of a path are sorted by kind, and values come after objects.
         let skipped = entries[at_path.clone()].partition_point(|entry| entry.kind <= Kind::Object);
         return at_path.start + skipped..at_path.end;
     }

@@ -6,6 +6,10 @@
 //!
 //! [`Entries`] owns such a list. Most code works on a slice of borrowed [`Entry`] values instead, and searches it with
 //! the free functions in this file.
+//!
+//! A path is encoded with a zero byte after each name, so everything below a path begins with that path. The *root*,
+//! which is the whole document, has the empty path. A *head* is the entry that stands for a whole write, a *mark* only
+//! records what a write has done, and a *summary* is a document without its fields, for listings and watches.
 
 use std::cmp::Ordering;
 use std::ops::Range;

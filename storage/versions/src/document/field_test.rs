@@ -12,8 +12,9 @@ use super::{DocumentError, Path, spelling};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FieldTest {
     pointer: String,
+    /// The names in the pointer, such as `a` and `b` for `/a/b`.
     names: Vec<String>,
-    /// Canonical JSON.
+    /// Canonical JSON: without white space, with sorted members and the fewest escapes.
     values: Vec<Bytes>,
 }
 
@@ -65,6 +66,7 @@ impl FieldTest {
 
     fn accepts(&self, part: &[u8]) -> bool {
         let Ok(found) = canonical(part) else { return false };
+        // `is_same` ignores differences in how equal values are written.
         self.values.iter().any(|value| spelling::is_same(Some(&found[..]), Some(&value[..])))
     }
 }

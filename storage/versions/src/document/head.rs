@@ -9,6 +9,10 @@
 //!
 //! A head repeats the TTL and says when that TTL was set, so a patch does not undo a concurrent refresh. A refresh
 //! writes no field, so it does not undo a concurrent delete.
+//!
+//! A *refresh* sets only a new TTL. A write that sets a TTL also leaves a *TTL mark*, an entry that keeps this TTL in
+//! force until another write removes it. A head that repeats a TTL whose mark is gone is an *orphan*. A *counter* here
+//! is the number in a dot, which is close to the time of the write in µs.
 
 use std::cmp::Reverse;
 
@@ -46,7 +50,7 @@ pub(super) struct Head {
     pub(super) dot: Dot,
     pub(super) is_deletion: bool,
     pub(super) modified_us: u64,
-    /// See [`Metadata::write_id`](crate::Metadata::write_id).
+    /// The id of the request, which all of its attempts share.
     pub(super) write_id: u64,
     pub(super) span: Span,
     /// Whether a concurrent write has replaced or deleted the TTL that this head repeats. It is derived, not stored.

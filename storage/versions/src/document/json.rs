@@ -45,13 +45,16 @@ impl Fields {
         self.0.bytes()
     }
 
-    /// See [`Object::seen_fields`](crate::Object::seen_fields).
+    /// The *seen fields* of a client that has sent this document: hashes of its values. They travel in the client's
+    /// context, so that its next PUT writes only what it has changed.
     pub fn seen_fields(&self) -> Vec<u8> {
         self.seen_fields_at(ClusterVersion::HIGHEST, &CausalContext::default(), &Metadata::default())
     }
 
     /// The seen fields of a client that has sent this document, for a response that also has this context and this
     /// metadata, in a cluster of this version.
+    ///
+    /// The context and the metadata share the response's headers with the hashes, and so limit their number.
     pub fn seen_fields_at(&self, version: ClusterVersion, seen: &CausalContext, metadata: &Metadata) -> Vec<u8> {
         seen_fields::of_fields(&self.0.to_vec(), HashBudget::for_response(version, seen, metadata))
     }
@@ -86,6 +89,7 @@ impl Flattener {
         }
 
         if json.peek() != b'{' {
+            // The entry gets the placeholder dot `UNWRITTEN`, because no write has stored it yet.
             let data = json.value();
             let is_null_member = !self.path.is_empty() && data == b"null";
             let kind = if is_null_member { self.null_kind } else { Kind::Value };

@@ -6,6 +6,10 @@
 //!
 //! The existing libraries work on `serde_json::Value`, which rounds long numbers and respells others. Here a number
 //! stays text.
+//!
+//! While the patch runs, the value is a `Tree`. Only the objects and arrays on the patch's paths are parsed, and
+//! everything else stays text (`Node::Text`). The tree also limits the bytes that a patch copies or compares: `charge`
+//! counts a text against that limit. *Canonical* JSON has no white space, sorted members and the fewest escapes.
 
 mod arithmetic;
 mod decimal;
@@ -75,6 +79,7 @@ enum Verb {
     Move(Vec<String>),
     Copy(Vec<String>),
     Test(Bytes),
+    /// One of the two *extensions*: `rondo-add` adds to a number, and `rondo-max` raises it to a given value.
     Number(Box<Arithmetic>),
 }
 

@@ -8,6 +8,10 @@
 //!
 //! So the write that shortens a TTL notes the total of each tally in an entry of [`Kind::Ending`]. Once the document
 //! has expired, that note counts as [`Kind::Taken`]: its total is subtracted from the tally.
+//!
+//! The increments in one tally are a *run*. A *life* is the writes from the creation of a document to its expiry, and
+//! `life.has` tells whether an entry belongs to the present one. A `Draft` is a document while a write changes it:
+//! `held` has the entries before the write, and `author` is the storage instance that writes.
 
 use std::cell::LazyCell;
 
@@ -24,6 +28,7 @@ pub(in crate::document) fn taken_by_expiry<'a>(entries: &[Entry<'a>]) -> Vec<Ent
     let mut taken = Vec::new();
 
     for note in entries.iter().filter(|entry| entry.kind == Kind::Ending && !life.has(entry)) {
+        // A note has the same numbers as an entry of `Kind::Taken`, so it is decoded as one.
         let run = Taken::of(*note).run;
         let counter = Counter::of(entries::at(entries, note.path));
 
@@ -61,6 +66,7 @@ impl Draft<'_> {
     }
 
     fn note_ending(&mut self, tally: &Tally<'_>) {
+        // The author's own tally needs no note, because the author knows the shorter TTL.
         if self.author.continues(tally) {
             return;
         }

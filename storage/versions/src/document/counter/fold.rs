@@ -9,6 +9,10 @@
 //!
 //! Two replicas can fold at the same time. Each goes by a stable context, and one of those contexts includes the other.
 //! So the carry with the most runs includes everything that the other carries have, and only that one counts.
+//!
+//! An entry is *stable* once every replica has seen it. What is *left* of a tally is its total without the part that
+//! resets of the counter have *taken*, and without duplicate increments. A run's `origin` is the dot counter of its
+//! first increment. A `Draft` is a document while a write changes it, and its `author` is the instance that writes.
 
 use rondo_simulation::reached;
 
@@ -57,6 +61,7 @@ impl<'a> Counter<'a> {
 impl<'a> Draft<'a> {
     /// The tallies whose runs have ended, the oldest first. Empty unless there are enough of them for a fold.
     pub(super) fn due_for_fold(&self, counter: &Counter<'a>) -> Vec<Tally<'a>> {
+        // `life.has` is false for a tally that has expired with an earlier document of this key.
         let is_foldable = |tally: &Tally<'_>| self.life.has(&tally.entry) && self.is_final(tally, counter);
         let mut ended: Vec<_> = counter.tallies.iter().copied().filter(is_foldable).collect();
         if ended.len() <= ENDED_MAX {
@@ -72,6 +77,8 @@ impl<'a> Draft<'a> {
         if !self.author.is_stable(&tally.entry) {
             return false;
         }
+        // `gone` lists the instances that will never write again. Any other instance must have begun a later run, and
+        // all replicas must have seen that.
         if self.author.gone.contains(&tally.run.actor) {
             return true;
         }

@@ -9,6 +9,11 @@
 //!
 //! Release 0.2 also left a receipt for a *takeover*, in which an instance moved the total of another instance's tally
 //! into its own. The id of such a receipt is the id of the run that was taken over.
+//!
+//! A write that resets a counter records how much of each run it has *taken*: the increments up to the dot counter
+//! `upto`, and their total. A `Draft` is a document while a write changes it. Its `author` is the instance that writes,
+//! and `held` has the entries before the write. A dot's counter is close to the time in µs, so it also gives the age of
+//! a receipt.
 
 use rondo_simulation::mutant;
 
@@ -111,6 +116,7 @@ impl Author<'_> {
     /// How many receipts the author keeps at one path before this receipt has to go early.
     fn receipts_max(&self, receipt: &Receipt<'_>) -> usize {
         let is_recent = receipt.entry.dot.counter.saturating_add(RECENT_US) >= self.now_us;
+        // `is_apart` means that a replica is known to miss writes.
         if self.is_apart || is_recent { RECEIPTS_NEEDED_MAX } else { RECEIPTS_MAX }
     }
 }
@@ -122,6 +128,7 @@ impl<'a> Draft<'a> {
         let mut is_key_used = false;
         for entry in self.held.iter().filter(|entry| entry.kind == Kind::Receipt) {
             let [stored_id] = entry.numbers();
+            // An id has bits for the `Idempotency-Key`, and bits for the content. This compares only the former.
             if !Metadata::is_same_request(id, stored_id) {
                 continue;
             }

@@ -4,6 +4,16 @@
 //! write that sets or removes a counter *takes* the increments that its client has seen, and no others (D2). It leaves
 //! a note of how much it took, because the instance may have added more to the same tally in the meantime.
 //! [`counter`](super) has an example.
+//!
+//! A `Draft` is a document while a write changes it. `held` has the entries before the write, and `author` is the
+//! instance that writes. `life.has` is false for an entry that has expired, and `is_behind` means that the client has
+//! seen writes that have not arrived here. The *seen fields* come with the client's context; `seen_fields.note` returns
+//! the total that the client has read of a run, if they include it.
+//!
+//! An increment is *void* if another instance has carried out the same request. A *fold* replaces the tallies of ended
+//! runs with a *carry*, which holds their sum. From cluster version 8 on, writes are *exact* (`footing.is_exact`):
+//! `refuse_if_exact` then refuses a write that cannot be merged correctly. Before that version, it lets the write go on
+//! with a best guess.
 
 use rondo_simulation::mutant;
 
@@ -31,6 +41,7 @@ enum SeenPart {
 impl Author<'_> {
     /// Whether the author is the instance that adds to this tally, and is sure to hold its latest state.
     pub(super) fn continues(&self, tally: &Tally<'_>) -> bool {
+        // The row has all writes of this instance above `knows_after`. A fallback may have removed earlier ones.
         let is_latest = tally.entry.dot.counter > self.knows_after;
         if mutant("continues the tallies of others") {
             return is_latest;
@@ -65,6 +76,7 @@ impl<'a> Draft<'a> {
             self.discard(&own.entry);
         }
         self.add_numbers(path, Kind::Tally, [age, zigzag(total)]);
+        // The trace goes into the request's receipt, from which the run of this increment can then be found.
         self.trace.extent = age;
 
         if self.footing.is_exact {
@@ -72,6 +84,7 @@ impl<'a> Draft<'a> {
         } else if let Some(id) = id {
             self.add_numbers(path, Kind::Receipt, [id, zigzag(amount)]);
         }
+        // Removes old receipts of the kind that is stored among the entries.
         self.shed_receipts(path, &counter, own.map(|tally| tally.run));
         Ok(())
     }

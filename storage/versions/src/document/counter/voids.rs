@@ -9,6 +9,10 @@
 //!
 //! Readers derive the void increments from the receipts. The next write stores them as entries, before it forgets any
 //! receipt.
+//!
+//! A *tally* is the sum of one storage instance's increments at a path, and those increments are a *run*. A write that
+//! resets the counter has *taken* the increments that it removed. Old tallies can be *folded* into one sum, the
+//! *carry*.
 
 use rondo_simulation::mutant;
 
@@ -38,6 +42,8 @@ impl Increment {
     /// The increment that a receipt records. `None` for any other kind of write.
     fn of_receipt(receipt: &Receipt) -> Option<Self> {
         let amount = receipt.amount?;
+        // A write takes two consecutive dots. The receipt has the second, and the tally the first. For an increment,
+        // the `extent` in the receipt is the distance from the dot counter at which its run began.
         let Dot { actor, counter } = fields_dot(receipt.dot);
         let origin = counter.saturating_sub(Trace::of(receipt).extent);
         Some(Self { counter, run: Run { actor, origin }, amount })
@@ -94,6 +100,7 @@ impl Counter<'_> {
     /// Whether a write has removed the increment of this attempt.
     pub(in crate::document) fn has_removed(&self, attempt: &Receipt) -> bool {
         let Some(increment) = Increment::of_receipt(attempt) else { return false };
+        // An increment that was folded is in no tally either, but it still counts.
         !self.has(&increment) && !self.may_carry(increment.counter)
     }
 }

@@ -7,6 +7,11 @@
 //! Every write leaves a [head](crate::document::head). That entry says when the life began and when it expires (its
 //! *span*), and which writes belong to the life (its *lineage*). A write that sets the TTL also leaves a *TTL mark*.
 //! Later heads repeat that TTL, which stays in force only as long as the mark exists.
+//!
+//! In a `Draft`, `held` has the entries before the write, `author` is the storage instance that writes, and `life` is
+//! the present life, which also lists the `ended` ones. A head *claims* the writes that belong to its life. A *field*
+//! is an entry that contributes to the JSON, and `is_alive` says whether the present life has any. `footing.is_exact`
+//! is true from cluster version 8 on, which introduces lineages and TTL marks.
 
 use rondo_simulation::mutant;
 
@@ -75,6 +80,7 @@ impl<'a> Draft<'a> {
     /// For an entry that no head here claims, whether such a head may still arrive. If the entry went now, its removal
     /// would spread, and the life of that head would lack a field that no client has removed.
     fn may_get_a_head(&self, entry: &Entry<'_>) -> bool {
+        // `life.since` is set only if the life has a head without a lineage.
         let all_heads_name_their_writes = self.footing.is_exact && self.life.since.is_none();
         all_heads_name_their_writes && !self.author.is_stable(entry)
     }
@@ -88,6 +94,8 @@ impl<'a> Draft<'a> {
             return Vec::new();
         }
 
+        // All replicas have seen every TTL that was set before `agreed_us`. A renewal is set before the expiry, so none
+        // can still turn up for a life that had expired by then.
         let uncertain = self.life.ended.iter().filter(|ended| ended.expired_us > self.footing.agreed_us);
         if self.footing.has_quorum {
             uncertain.rev().take(ENDED_MAX).collect()
@@ -141,6 +149,8 @@ impl<'a> Draft<'a> {
         let is_deletion = !keeps_field && !self.added.iter().any(|entry| entry.kind.is_field());
         let mut span = if is_deletion { self.span_of_deletion() } else { self.span() };
 
+        // The TTL becomes shorter if the old one would still run at the new expiry time. The totals of the counters are
+        // then noted, so that they do not carry over into the next life.
         let shortens_ttl = span.expires_us != 0 && !self.life.span.has_ended(span.expires_us);
         self.update_endings(is_exact && shortens_ttl);
 
@@ -214,6 +224,8 @@ impl<'a> Draft<'a> {
     /// The span for the head of a write that leaves a field.
     fn span(&self) -> Span {
         let author = self.author;
+        // A span has the time (`born_us`) and the dot counter (`since`) of the document's creation, the time when its
+        // TTL was set (`set_at`), and the dot counter of the TTL mark. The last is 0 until `add_head` adds a mark.
         let mut span = if self.is_alive {
             self.life.span
         } else {

@@ -7,6 +7,10 @@
 //! - [`Kind::FieldRemoved`]: the last write that has removed any field.
 //! - [`Kind::PartialPut`]: a PUT has written only the values that its client had changed. `save.rs` adds it.
 //! - [`Kind::Overruled`]: a PUT has decided against a concurrent value. `save.rs` adds this one too.
+//!
+//! In a `Draft`, `held` has the entries before the write, and `kept` says which of them stay. A *field* is an entry
+//! that contributes to the JSON. Paths are encoded so that everything inside an object begins with the object's path;
+//! the whole document has the empty path.
 
 use std::cmp::Reverse;
 
@@ -23,6 +27,7 @@ impl<'a> Draft<'a> {
     /// Removes the marks of overruled values that are gone.
     pub(super) fn forget_overruled(&mut self) {
         for mark in self.held.iter().filter(|entry| entry.kind == Kind::Overruled) {
+            // An overruled value stays stored, but is no longer reported as a conflict. Its mark names it by its dot.
             let has_value = self.current_at(mark.path).any(|value| value.kind.is_value() && mark.overrules(&value));
             if !has_value {
                 self.discard(mark);
@@ -60,6 +65,7 @@ impl<'a> Draft<'a> {
             // 1. Bob removes an object, and a concurrent patch keeps one member alive.
             // 2. Ann sends a PUT with an older context.
             // 3. Without the mark, the object would look whole, and only the member that she changed would be written.
+            // A mark is *stable* once every replica has seen it.
             let is_spent = self.author.is_stable(mark) && !entries::has_field(self.held, mark.path, |_| true);
 
             let is_removed_again = newly_removed.iter().any(|object| mark.path.starts_with(object));

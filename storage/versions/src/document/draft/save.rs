@@ -10,6 +10,15 @@
 //!
 //! Where the context does not tell what the client has done, the save is refused. Before cluster version 8 it cannot
 //! be, so each call of `refuse_if_exact` is followed by the best guess.
+//!
+//! In a `Draft`, `held` has the stored entries, `life.shows` picks the unexpired fields among them, and `is_alive` says
+//! whether there are any. The node is *behind* if the client has seen writes that have not arrived here.
+//! `footing.is_exact` is true from cluster version 8 on.
+//!
+//! A `Node` is what readers get at one path. Everything inside an object begins with the object's path, and the whole
+//! document has the empty path. A *tally* is the sum of one storage instance's increments. A `Kind::Doubtful` value
+//! loses against any concurrent ordinary one. A *mark* is an entry that only records what a write has done, such as the
+//! removal of an object.
 
 use rondo_simulation::{mutant, reached};
 
@@ -74,6 +83,7 @@ impl<'a> Draft<'a> {
 
         let is_partial = !unchanged.is_empty() && !written.is_empty();
         if self.footing.is_exact && is_partial {
+            // This mark lets a concurrent removal see that it would leave only the changed members of an object.
             self.add(&[], Kind::PartialPut, &[]);
         }
         self.add_metadata();
@@ -115,6 +125,7 @@ impl<'a> Draft<'a> {
                 ValueChange::Changed => Some(Kind::Value),
                 ValueChange::Unchanged if writes_unchanged => Some(Kind::Value),
                 ValueChange::Unchanged => None,
+                // The seen fields have limited space, so they may not tell what the client has read at this path.
                 ValueChange::Unknown if starts_anew => Some(Kind::Value),
                 ValueChange::Unknown => self.decide_without_hash(leaf, has_unseen_removal)?,
             };
@@ -155,6 +166,7 @@ impl<'a> Draft<'a> {
         };
 
         // Changed or not, the document already shows what the client sends.
+        // `is_same` ignores differences in how equal JSON values are written.
         if spelling::is_same(stored.value.as_deref(), leaf.value.as_deref()) {
             return Ok(None);
         }

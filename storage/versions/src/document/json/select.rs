@@ -2,6 +2,8 @@
 //!
 //! Indexes and conditions on fields use this to read a few fields of a stored value. All pointers are followed
 //! together, in one pass over the text.
+//!
+//! A pointer is given as its *names*, such as `items` and `0` for `/items/0`.
 
 use std::convert::Infallible;
 
