@@ -37,7 +37,7 @@ pub enum EnvelopeError {
     Content(&'static str),
 }
 
-/// The format of objects of the first generation.
+/// The format of objects of the first generation. In these constants, `VERSION` means a format, not a sibling.
 const VERSION: u8 = 1;
 /// The format of objects of later generations. The generation follows the format byte.
 const VERSION_WITH_GENERATION: u8 = 2;
@@ -48,7 +48,7 @@ const VERSION_WITH_RECEIPTS: u8 = 4;
 const CHECKSUM_BYTES: usize = 8;
 /// The smallest envelope: version, no actors, no siblings, checksum.
 const BYTES_MIN: usize = 1 + 1 + 1 + CHECKSUM_BYTES;
-/// The smallest sibling: actor, distance, flags, time.
+/// The smallest sibling: actor, distance from the actor's highest counter, flags, time.
 const SIBLING_BYTES_MIN: usize = 1 + 1 + 1 + 8;
 
 // The flags for the optional parts of a sibling.
@@ -64,20 +64,20 @@ const MORE_FLAGS: u8 = 128;
 // The flags in a second byte, which `MORE_FLAGS` announces, from cluster version 7 on.
 const OVERWRITE: u8 = 1;
 const RENEWED: u8 = 2;
-/// From cluster version 8 on.
+/// The version was written again under a later dot, and stores the counter of its first. From cluster version 8 on.
 const REWRITTEN: u8 = 4;
 const SITE: u8 = 8;
 /// From cluster version 9 on.
 const INTENT: u8 = 16;
-/// From cluster version 10 on.
+/// A conditional restore has written the version. From cluster version 10 on.
 const RESTORED: u8 = 32;
 /// The other bits of the second byte are reserved for later formats, and must be 0.
 const KNOWN_MORE_FLAGS: u8 = OVERWRITE | RENEWED | REWRITTEN | SITE | INTENT | RESTORED;
 
-/// The smallest past write: id, distance, age, sum.
+/// The smallest past write (a request that a register's version lists): id, distance, age, sum.
 const PAST_WRITE_BYTES_MIN: usize = 8 + 1 + 1 + 1;
 
-/// Where an encoded version stands.
+/// Where an encoded version stands: directly in the row, or in a transaction's intent.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum VersionLocation {
     Row,

@@ -5,6 +5,9 @@
 //! key. A term encodes a JSON value so that byte order is the order of the values. A query therefore becomes a scan of
 //! ranges of entries. The place at which a key appears in that scan is its *position*.
 //!
+//! A query reads R replicas. Each *nominates* the keys that have an entry in the range, and the coordinator merges
+//! their rows to decide which of them match: the *hits*. A version is *shown* if a reader of the key gets it.
+//!
 //! `index/fields.rs` defines an index, `index/term.rs` encodes terms, `index/versions.rs` computes the entries of an
 //! object, and `index/search.rs` handles a query. Together with the store and the coordinator, they keep these rules:
 //!
@@ -18,8 +21,8 @@
 //! - **X4** No write fails because of an index. A key that exceeds a limit gets an entry that says so.
 //! - **X5** A replica answers a search only from an index that has the entries of all its rows.
 //! - **X6** A search reads a row about once, however many of its entries are in the range.
-//! - **X7** A replica nominates a key that still matches even if the key has moved within the index since the query
-//!   began. If the replica cannot, it has no vote.
+//! - **X7** A replica nominates a key that still matches even if a write has moved the key within the index since the
+//!   query began. If the replica cannot, it does not count towards R.
 
 mod arrays;
 mod fields;

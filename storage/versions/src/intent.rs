@@ -7,6 +7,10 @@
 //! 2. A [`Step`] commits or aborts the primary, which decides the transaction. Further steps apply or remove the
 //!    secondaries.
 //!
+//! A line writes its key, adds to it, or is a *check*, which only tests a condition. A transaction that is aborted or
+//! retried runs again as a new *attempt*, under the same write id. An intent that is applied leaves a receipt with that
+//! id, so a receipt shows that some attempt has committed. A key may forget old receipts, and is then *in doubt*.
+//!
 //! An intent is a part of its register's version. So it is accepted, repaired and moved with that version, and no other
 //! code has to know about it. This file has the types; the rules are in `row/register/intents.rs`.
 
@@ -80,8 +84,9 @@ pub struct Intent {
     pub receipt: Receipt,
     /// What happens to the register when the intent is applied.
     pub effect: Effect,
-    /// Whether reads must wait for the intent too. That is so if its transaction has checks that lock nothing. Such a
-    /// transaction takes effect when it validates those checks, which is before its commit (N12).
+    /// Whether reads must wait for the intent too. That is so if its transaction has checks that lay no intent, and are
+    /// instead verified once the other keys are locked. Such a transaction takes effect at that moment, which is before
+    /// its commit, so a read must no longer return the old value (N12).
     pub blocks_reads: bool,
 }
 
@@ -125,7 +130,8 @@ impl Object {
         self
     }
 
-    /// Whether the key has a value or an intent. Then it is in the index of names, and its row is not reaped.
+    /// Whether the key has a value or an intent. Then it is in the store's index of key names, which listings scan, and
+    /// its row is not reaped.
     #[inline]
     pub fn is_in_use(&self) -> bool {
         if rondo_simulation::mutant("reaps intents") {
@@ -159,7 +165,7 @@ pub enum Purpose {
     /// Evaluate the line, lay its intent, and say whether the key may have forgotten an earlier attempt. From cluster
     /// version 10 on.
     Lay {
-        /// See [`Intent::blocks_reads`].
+        /// Whether reads of the key must wait for the intent too ([`Intent::blocks_reads`]).
         blocks_reads: bool,
     },
     /// Like `Lay`, at cluster version 9. There, only the primary decides on a retry, and refuses one that it may have forgotten.

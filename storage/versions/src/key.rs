@@ -86,7 +86,7 @@ impl Key {
         &self.row
     }
 
-    /// The key of the object's row in the names index: bucket ‖ 0 ‖ key.
+    /// The key of the object's row in the names index, which has the keys in byte order for listings: bucket ‖ 0 ‖ key.
     pub fn name(&self) -> Bytes {
         self.row.slice(TOKEN_BYTES..)
     }

@@ -10,6 +10,18 @@
 //! This file also has the contexts that clients get, and the choice of the versions that readers see. The submodules
 //! deal with the versions of retried requests (`duplicates`), with removing what is no longer needed (`cleanup`), and
 //! with envelopes and summaries (`encoding`).
+//!
+//! Several things complicate the basic operations:
+//!
+//! - A retried request can be applied twice. Its versions have the same write id, and are *duplicates*. Readers get
+//!   one, which is in `siblings`. An operation first moves the others there too (`rejoin_duplicates`), and takes them
+//!   out again at its end (`set_duplicates_apart`).
+//! - A plain overwrite must replace every earlier version, but its coordinator may lack some. The other replicas report
+//!   these (`Concurrent`), and the coordinator writes the value again under a later dot: its *second round*.
+//! - A document stores *entries*, small parts of writes, instead of versions, and has its own merge.
+//!
+//! A client holds its context in a token of limited size. `fitted` cuts a context to that size, and keeps the given
+//! dots first. The `rank` of a version orders it by the counter of its dot, which is close to its time.
 
 mod cleanup;
 mod duplicates;
@@ -137,7 +149,8 @@ impl Object {
     /// Gives a version another TTL, without creating a new version (V9), and returns it.
     ///
     /// `renewal` is a new dot, and the object has all writes of that dot's storage instance above the counter `after`.
-    /// Only the context gets the dot, so that the context differs from the one before the renewal.
+    /// Only the context gets the dot, so that the context differs from the one before the renewal. The version's
+    /// `renewed_us` rises by at least 1, and to at least `now_us`; a merge keeps the copy in which it is higher.
     pub fn renew(
         &mut self,
         version: Dot,
@@ -180,7 +193,8 @@ impl Object {
         self.rejoin_duplicates();
         other.rejoin_duplicates();
 
-        // Remove what the other object has replaced.
+        // Remove what the other object has replaced. With duplicates, each object can have replaced all versions of the
+        // other. The latest version then survives, or the key would lose its value without a delete.
         let survivor = self.survivor_of_cycle(&other);
         self.siblings.retain(|version| !other.has_replaced(version.dot));
 
@@ -216,7 +230,8 @@ impl Object {
     /// `None` if there are no such values, or if a version of `other` is missing here.
     pub fn concurrent_with(&self, other: &Self) -> ConcurrentDots {
         if self.is_document() {
-            // Only coordinators of release 0.2 need a report on a document, and their documents have no lineage.
+            // Only coordinators of release 0.2 need a report on a document. Their documents have no lineage, the list
+            // of earlier writes that is stored from cluster version 8 on.
             let is_needed = !other.has_lineage() && self.dots().any(|dot| !other.context.contains(dot));
             if !is_needed {
                 return None;
@@ -297,6 +312,7 @@ impl Object {
         if unseen.is_empty() {
             context.join(&self.context);
         } else {
+            // A client that never reads gains a range with each write. This drops old ones.
             context.thin_out();
         }
         context.fitted([dot])
@@ -314,6 +330,7 @@ impl Object {
     /// the expired fields, but this client has seen those in `earlier`. If another replica turns out to have renewed
     /// them, the client's next write must still replace them (D1).
     pub fn seen_after(&self, earlier: Option<&CausalContext>) -> Cow<'_, CausalContext> {
+        // Only a document with an expired predecessor has this context, which leaves out the predecessor's writes.
         if let Some(mut context) = self.context_of_last_life() {
             if let Some(earlier) = earlier {
                 context.join(&self.context.shared_with(earlier));
@@ -344,11 +361,14 @@ impl Object {
 
         self.live(now_us).filter(move |version| match last_writer {
             Some(winner) => version.dot == winner,
+            // Of plain overwrites that have raced, the latest hides the others. An overwrite or a delete also hides a
+            // conditional restore that has raced it.
             None => !self.siblings.iter().any(|other| other.hides(version)),
         })
     }
 
-    /// The ETag of the [shown](Self::shown) versions, or `None` if there are none.
+    /// The ETag of the [shown](Self::shown) versions, or `None` if there are none. It is made of their names: their
+    /// dots, except that a register's version keeps its first dot if a leader writes it again.
     pub fn etag(&self, now_us: u64, conflict: Conflict) -> Option<ETag> {
         ETag::of(self.shown(now_us, conflict).map(Sibling::name))
     }
@@ -388,6 +408,7 @@ impl Object {
         })
     }
 
+    /// `has_receipts` tells whether this object's receipts include those of `other`.
     #[inline]
     fn dominates_if(&self, other: &Self, has_receipts: impl FnOnce() -> bool) -> bool {
         if self.generation != other.generation {

@@ -16,6 +16,9 @@
 //!   of a retried request stay until every replica has seen them, because an absent replica may hold another attempt.
 //! - **V15** The age of a retry includes the time that it may have spent in transit (`gossip/src/health/pauses.rs`).
 //!
+//! A row forgets its oldest receipts first, and notes how far it has come: its *horizon*. A client that numbers its
+//! requests in a series lets receipts go earlier, because each request shows that the ones before it are answered.
+//!
 //! This file adds and merges receipts, and `row/retry.rs` consults them before a write. `docs/internals/retries.md` has
 //! all the races in one place.
 
@@ -70,6 +73,7 @@ pub struct Receipt {
     pub series: Option<Series>,
     /// A hash of the `Idempotency-Key` and the content, from cluster version 9 on. The id has only 47 bits for the key
     /// and 16 for the content, which is too few to be sure that a write is a retry and can be skipped.
+    /// Two requests with the same id but different fingerprints are different requests.
     pub fingerprint: Option<NonZeroU64>,
     /// The position of the request, if it is a line of a batch. From cluster version 9 on.
     pub position: Option<LinePosition>,
@@ -95,7 +99,8 @@ impl Receipt {
         }
     }
 
-    /// Whether the version was written no later than this attempt.
+    /// Whether the version was written no later than this attempt. A version's name is the dot by which clients know
+    /// it.
     pub fn follows(&self, version: &Sibling) -> bool {
         version.name().counter <= self.dot.counter
     }
@@ -144,7 +149,8 @@ pub struct Receipts {
     /// Sorted by time. A request has one receipt for each attempt that no other attempt
     /// [stands for](Receipt::stands_for). These all have the same time, so they are adjacent.
     kept: Vec<Receipt>,
-    /// How far the row has forgotten receipts.
+    /// The latest time and the highest counter among the forgotten receipts. Requests with an `Idempotency-Key` have
+    /// one such horizon, and those whose id a forwarding node has chosen have another.
     forgotten: Horizons,
     /// Every replica has seen the retried requests up to this time.
     settled_us: u64,
@@ -157,6 +163,7 @@ impl Receipts {
     /// Converts the list of past writes, which a register had instead of receipts before cluster version 8.
     pub(crate) fn of_past_writes(past_writes: &[PastWrite]) -> Self {
         let mut receipts = Self::default();
+        // A full list may have dropped earlier writes, so all up to its first one count as forgotten.
         if let Some(first) = past_writes.first()
             && PastWrite::may_be_forgotten(past_writes, 0)
         {
@@ -202,6 +209,7 @@ impl Receipts {
 
         self.insert(receipt);
         if let Some(series) = receipt.series {
+            // Earlier requests of the series are answered now. Those up to `answered_us` go at once.
             self.drop_passed(series);
         }
     }
@@ -223,6 +231,8 @@ impl Receipts {
         self.forgotten.join(other.forgotten);
         self.settled_us = self.settled_us.max(other.settled_us);
         self.answered_us = self.answered_us.max(other.answered_us);
+        // Drop the receipts that the joined horizons and `answered_us` cover, except those that an absent replica may
+        // need.
         self.drop_forgotten(&self.answered());
     }
 

@@ -7,6 +7,9 @@
 //!
 //! A leader may have to write the present value again under a new dot. Clients must not notice, so they know a version
 //! by its first dot, its [name](Sibling::name). The rules for a client's request are in `row/register.rs`.
+//!
+//! A version lists the write that made it as a `PastWrite`, which is where its name is stored. This file also tells
+//! whether a register has changed, for a watch or for a write with a context, and reads its value as a number.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

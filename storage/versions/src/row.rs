@@ -16,6 +16,10 @@
 //! 2. A request that was applied before gets its first response again (`row/retry.rs`).
 //! 3. The write's condition is evaluated.
 //! 4. The write adds a version or renews one (`row/value.rs`), or edits the document (`row/document.rs`).
+//!
+//! The write is a `Change`. It has an `edit` if it changes a document, and `beside` if it stores further versions as
+//! siblings of its own. Its result is an `Updated`: the new envelope, and what the response needs. A `RequestHistory`
+//! holds the row's decoded receipts during the write.
 
 mod answer;
 mod document;
@@ -49,12 +53,15 @@ pub struct Applied {
 /// [empty](Object::empty) object.
 #[inline]
 pub fn apply(mut row: Object, change: &Change, facts: &Facts<'_>) -> Result<Applied, Refusal> {
+    // `learnt` is what the coordinator has read from the other replicas.
     let has_learnt = match change.findings.learnt.as_deref() {
         Some(learnt) => merge::learn(&mut row, learnt, facts)?,
         None => false,
     };
 
+    // A version from a migrated data directory has an older form of its request's id. A retry takes on that id.
     let change = &*retry::under_stored_id(change, &row);
+    // The row has a version with the same `Idempotency-Key`, but other content.
     if row.reuses_write_id(change.metadata.write_id) {
         return Err(Refusal::IdempotencyKeyReused);
     }
@@ -84,6 +91,8 @@ impl WriteOutcome {
 
 /// Steps 2 to 4 of a client's write, which are the same for a replica and for a fallback.
 fn write(row: &mut Object, change: &Change, facts: &Facts<'_>) -> Result<WriteOutcome, Refusal> {
+    // If a node with a faster clock has told the client that the document has expired, the edit counts as happening
+    // after that expiry.
     let now_us = match &change.edit {
         Some(edit) => edit.time(row, facts.now_us),
         None => facts.now_us,

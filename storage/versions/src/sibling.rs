@@ -8,6 +8,8 @@
 //!   This is its *second round*. It remembers its first dot, because a client may have read it in between.
 //! - A *conditional restore* writes a key from a backup only if the key has no value. It yields to a plain overwrite
 //!   or a delete that races it, and in a last-writer-wins bucket to any racing write.
+//!
+//! The file also has the forms of a *write id*, by which retries are recognised, and reduces a version to its summary.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -53,7 +55,8 @@ pub struct Metadata {
     /// True if a conditional restore has written the version. It yields to the writes that race it (V17). Only from cluster
     /// version 10 on.
     pub is_restored: bool,
-    /// The [mark](Self::mark_of) of a site, if the majority of an overwrite is only that of its site.
+    /// Set if an overwrite waits only for a majority of the replicas in its own site: the [hash](Self::mark_of) of that
+    /// site's name.
     pub site: Option<NonZeroU32>,
     /// Rises with each new TTL of the version, so that a merge keeps the latest TTL (V9). 0 if the version was never
     /// renewed. Despite its name it is a count; only before cluster version 8 is it a time.
@@ -79,7 +82,8 @@ impl Metadata {
         write_id >> 63 == 1
     }
 
-    /// The id of the writes with which a conversion fills this generation of its bucket. Only from cluster version 11 on.
+    /// The id of the writes with which a *conversion*, which changes a bucket's mode, copies the keys into this
+    /// generation. Only from cluster version 11 on.
     pub fn id_of_conversion(generation: Generation) -> u64 {
         CONVERSION_MARK << 16 | u64::from(generation.0 & 0xffff)
     }

@@ -5,6 +5,9 @@
 //! - **The rows of deleted keys.** If an old hint later brings a deleted value, the stable context covers its dot while
 //!   the replica does not have it. So the replica knows that the value was replaced, even without a tombstone.
 //! - **Storage instances that no longer write**, which would otherwise stay in the context of each object for ever.
+//!
+//! It also has the time by which all replicas agree that a value has expired. One replica cannot decide that alone,
+//! because it may have missed a renewal.
 
 use rondo_simulation::mutant;
 use serde::{Deserialize, Serialize};
@@ -70,8 +73,9 @@ impl StableContext {
             && object.receipts().iter().all(|receipt| receipt.at_us < self.expired_us)
     }
 
-    /// Shrinks a document that [could be reaped](Self::can_reap) to a tombstone, for a row that has to stay. Returns whether it
-    /// has changed. The loss of its fields spreads like any removal, so no replica may have a renewal that this one lacks (D4).
+    /// Shrinks a document that [could be reaped](Self::can_reap) to a tombstone, for a row that has to stay. Returns
+    /// whether it has changed. Merges spread the loss of its fields to the other replicas. So this waits until they
+    /// agree on the expiry, or it could remove fields that one of them has renewed (D4).
     pub fn shrink(&self, object: &mut Object) -> bool {
         if mutant("shrinks before the agreement") {
             let looks_dead = self.can_reap(object) || object.is_dead(u64::MAX);

@@ -2,6 +2,9 @@
 //!
 //! Encoders write to a [`Sink`], and decoders read from a [`Reader`]. Each value has exactly one encoding, so that
 //! equal states have equal bytes and replicas can compare digests (V5). The reader rejects every other encoding.
+//!
+//! A context is a sorted list of *ranges*. Each covers the counters of one actor (a storage instance) above `after`, up
+//! to and including `upto`.
 
 use bytes::Bytes;
 

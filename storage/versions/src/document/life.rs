@@ -1,5 +1,8 @@
 //! Works out which of a document's entries are current, and which have expired.
 //!
+//! A document is stored as *entries*: small parts of writes, each with a path, a kind and its write's dot. The entries
+//! that contribute to the JSON are its *fields*.
+//!
 //! A key can expire and be written again, and the new document must inherit nothing from the old one (D4). The writes
 //! from one creation to the next expiry are a *life*. Readers get only the last life. The entries of earlier lives stay
 //! until the replicas agree that those lives have ended, because another replica may have renewed the TTL in time. If
@@ -8,6 +11,12 @@
 //! Lives are not stored. Every read, write and merge derives them from the [heads](super::head), the entries that
 //! stand for the latest writes. A head has a *span*, which says when its life began and when it expires. From cluster
 //! version 8 on it also has a *lineage*, which lists the writes of its life.
+//!
+//! A write that leaves the TTL alone repeats it in its head, and names the *TTL mark*: the entry that keeps that TTL in
+//! force. A write that sets another TTL, or deletes the document, removes the mark. A concurrent head that still names
+//! it is an *orphan*, and counts as having created the document.
+//!
+//! Where concurrent heads disagree on the expiry, their *precedence* decides: the expiry that was set last wins.
 
 use std::cmp::Reverse;
 
@@ -18,6 +27,8 @@ use crate::{CausalContext, Dot};
 /// The last life of a key, and the heads of the lives before it.
 #[derive(Debug, Default)]
 pub(super) struct Life {
+    /// When the life began (`born_us`), the counter of the write that began it (`since`), and when it expires
+    /// (`expires_us`, 0 for never).
     pub(super) span: Span,
     /// The writes of this life, as far as the lineages of its heads list them.
     pub(super) writes: CausalContext,
@@ -42,12 +53,16 @@ impl Life {
         let mut unassigned = read_heads(entries);
         let has_no_lineage = unassigned.iter().all(|head| head.lineage.is_none());
 
+        // The head of a write that has left no field is a deletion. These stay with the last life, and the latest gives
+        // `deleted_us`.
         let deletions = unassigned.extract_if(.., |head| head.is_deletion).collect();
         let mut life = Self { heads: deletions, ..Self::default() };
         let deleted_us = life.heads.iter().map(|deletion| deletion.span.born_us).max().unwrap_or(0);
 
         // If no head has a lineage, nodes of release 0.2 may hold the document too, and must show the same fields.
         if has_no_lineage {
+            // A head that had expired by the last write then stays in this life, but its writes are not added to it. If
+            // that leaves no head, the life has all writes.
             let last_write_us = unassigned.iter().map(|head| head.modified_us).max().unwrap_or(0);
             life.heads.extend(unassigned.extract_if(.., |head| head.span.has_ended(last_write_us)));
             if unassigned.is_empty() {
@@ -65,7 +80,7 @@ impl Life {
     }
 
     /// Moves the heads of expired lives from `heads` to `self.ended`, oldest first. Then sets the span of the last
-    /// life, if any heads are left.
+    /// life, if any heads are left. `deleted_us` is the time of the latest delete, or 0.
     fn split_off_ended_lives(&mut self, heads: &mut Vec<Head>, deleted_us: u64) {
         heads.sort_by_key(|head| (head.span.born_us, Reverse(head.precedence())));
 
@@ -164,9 +179,11 @@ impl Life {
 
 /// Decodes the heads, and finds the orphans among them: those whose TTL mark a concurrent write has removed.
 fn read_heads<'a>(entries: impl Iterator<Item = Entry<'a>> + Clone) -> Vec<Head> {
+    // Heads and TTL marks are the kinds that a summary keeps. They sort before all other entries.
     let heads_and_marks = entries.take_while(|entry| entry.kind.is_summarized());
     let mut heads: Vec<_> = heads_and_marks.clone().filter(|entry| entry.kind.is_head()).flat_map(Head::read).collect();
 
+    // All replicas have seen every TTL that was set before `agreed_us`.
     let lineages = heads.iter().filter_map(|head| head.lineage.as_ref());
     let agreed_us = lineages.map(|lineage| lineage.agreed_us).max().unwrap_or(0);
 

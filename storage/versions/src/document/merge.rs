@@ -1,5 +1,10 @@
 //! Merges two copies of a document, for example during replication or repair.
 //!
+//! A document is stored as *entries*: small parts of writes, each with a path, a kind and its write's dot. A *field* is
+//! an entry that contributes to the JSON, and a *mark* only records what a write has done. A copy has *seen* an entry
+//! if its context covers the dot. Paths are encoded so that all below a path begins with it. In a sorted list,
+//! `entries::at` finds the entries at a path, and `entries::within` also those below it.
+//!
 //! The basic rule is that an entry stays if both copies have it, or if the copy that lacks it has not seen it. In two
 //! cases an entry goes although the other copy has not seen it. Such a loss then spreads like any other removal.
 //!
@@ -13,8 +18,13 @@
 //! 2. Bob deletes the document at another replica. His delete has not seen her entry.
 //! 3. By the basic rule, readers would get `{"count":2}`.
 //!
-//! The object is then *torn*, and Ann's entry is a *fragment*. An object must be whole or gone (D5), so the merge drops
-//! the fragment. That also applies to expired predecessors of the document, which the code calls ended *lives*.
+//! The JSON object is then *torn*, and Ann's entry is a *fragment*. An object must be whole or gone (D5), so the merge
+//! drops the fragment.
+//!
+//! A key can expire and be written again. The writes from one creation to the next expiry are a *life*, and `Life::of`
+//! works out the last one, which readers get. The entries of *ended* lives stay for a while, because another replica
+//! may have renewed the TTL in time. So fragments are dropped there too. Each ended life has *heads*: the entries that
+//! stand for its latest writes, and tell which dots belong to it.
 
 use std::cell::LazyCell;
 
@@ -40,8 +50,9 @@ impl Object {
         let theirs = other.as_document();
         let mut merged = own.united(&self.context, theirs, &other.context);
 
-        // If either copy is a summary, so is the result. It has the JSON length of the newer copy. After concurrent
-        // writes the length cannot be known without the fields, and the larger one is taken.
+        // `summarized` is set only in a summary, which has no fields, and is the length of its JSON. If either copy is
+        // a summary, so is the result. It has the JSON length of the newer copy. After concurrent writes the length
+        // cannot be known without the fields, and the larger one is taken.
         let summarized = match (self.context.covers(&other.context), other.context.covers(&self.context)) {
             (true, false) => own.summarized.or(theirs.summarized),
             (false, true) => theirs.summarized.or(own.summarized),
@@ -136,6 +147,7 @@ impl Document {
 
 impl<'a> MergeSide<'a> {
     /// What partial PUTs on this side have written in objects that the other side has removed, sorted.
+    /// `merged` has the entries that remain after the basic rule and the removal of duplicates.
     fn fragments(self, other: MergeSide<'_>, merged: &[Entry<'_>], receipts: &Receipts) -> Vec<Entry<'a>> {
         let partial = entries_of_partial_puts(self.entries, |mark| !other.has_seen_request(mark.dot, receipts));
         if partial.is_empty() {
@@ -154,13 +166,14 @@ impl<'a> MergeSide<'a> {
             return true;
         }
 
+        // A receipt has the dot of its write's head. `fields_dot` gives the dot of that write's other entries.
         let is_its_request = |attempts: &&[Receipt]| attempts.iter().any(|attempt| fields_dot(attempt.dot) == dot);
         let mut attempts = receipts.duplicates().filter(is_its_request).flatten();
         attempts.any(|attempt| self.context.contains(attempt.dot))
     }
 
-    /// The fragments in ended lives. Such a life may turn out to be renewed, and no later merge could tell that it is
-    /// torn.
+    /// The fragments in ended lives. A renewal from another replica may yet make such a life current again, and no
+    /// later merge could tell that it is torn.
     fn hidden_fragments(self, other: MergeSide<'_>, partial: &[Entry<'a>], merged: &[Entry<'_>]) -> Vec<Entry<'a>> {
         let life = Life::of(self.entries.iter().copied());
         let mut fragments = Vec::new();
@@ -186,6 +199,7 @@ impl<'a> MergeSide<'a> {
     /// The fragments among the entries of `partial` PUTs, if an object that readers get is torn.
     fn shown_fragments(self, other: MergeSide<'_>, partial: &[Entry<'a>], merged: &[Entry<'_>]) -> Vec<Entry<'a>> {
         let is_current = in_last_life(self.entries, merged);
+        // An object counts as removed if the other side has removed it explicitly, or has no current field in it.
         let is_removed = |path: &[u8]| {
             self.is_removed(path, other, merged, |_| true) || !entries::has_field(other.entries, path, &is_current)
         };
@@ -275,6 +289,7 @@ pub(super) fn entries_of_partial_puts<'a>(
     entries: &[Entry<'a>],
     is_unseen: impl Fn(&Entry<'_>) -> bool,
 ) -> Vec<Entry<'a>> {
+    // The marks are at the empty path, which is that of the whole document.
     let marks = entries::at(entries, &[]).iter().filter(|entry| entry.kind == Kind::PartialPut && is_unseen(entry));
     let puts: Vec<Dot> = marks.map(|mark| mark.dot).collect();
 

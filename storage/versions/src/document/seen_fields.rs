@@ -9,10 +9,16 @@
 //!
 //! - The **hashes** of the values that the client has read (`seen_fields/hashes.rs`).
 //! - A list of **notes**, each an id and a number. One kind of note has the total of a *run*, which is one storage
-//!   instance's share of a counter. Another has the number of entries of an object, if that is not the usual one. The
-//!   remaining kinds are the constants below.
+//!   instance's share of a counter. Another is about a JSON object: it has the number of the object's own entries, if
+//!   that is not 1. The remaining kinds are the constants below.
 //!
 //! A token is limited in size, so notes can be left out. The methods of [`SeenFields`] say what is known in that case.
+//!
+//! The input is a document's *entries*, the small parts of writes in which it is stored. A *tally* is the entry with
+//! the total of a run. A *node* is what readers get at one path, and a *leaf*, or value, is a node without members. A
+//! key can expire and be written again: each document in that sequence is a *life*, and readers get only the last.
+//!
+//! The `of_` functions encode seen fields for a response, and `SeenFields` decodes those of a request.
 
 mod hashes;
 
@@ -57,15 +63,18 @@ const LAST_LIFE: u64 = VALUES + 5;
 pub(super) struct SeenFields {
     hashes: Hashes,
     notes: Vec<(u64, i64)>,
-    /// See [`LAST_LIFE`]. `None` if the client's context has no more than that.
+    /// The writes of the document that the client got, without those of its expired predecessors. `None` if the
+    /// client's context covers no predecessor.
     last_life: Option<CausalContext>,
 }
 
 /// Which hashes a response can carry.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum HashBudget {
+    /// Hashes of 32 bits, before cluster version 9.
     ShortHashes,
-    /// Long hashes and notes, in this many bytes.
+    /// Hashes of 64 bits, from cluster version 9 on (`ClusterVersion::LONG_HASHES`). They and the notes share this many
+    /// bytes.
     LongHashes(usize),
 }
 
@@ -91,6 +100,7 @@ pub(super) fn of_fields(fields: &[Entry<'_>], budget: HashBudget) -> Vec<u8> {
 }
 
 /// Completes the seen fields for the response to a write, if the document [has counters](crate::Object::has_counters).
+/// It adds the note that the context covers increments whose totals are not noted.
 pub fn note_counters(seen_fields: &mut Vec<u8>) {
     // The notes follow the hashes, so an empty list of hashes has to come first.
     if seen_fields.is_empty() {
@@ -235,7 +245,7 @@ impl SeenFields {
         self.hashes.len() == 0
     }
 
-    /// Whether each value has a hash of its own, rather than sharing one with a group.
+    /// Whether each value has a hash of its own. In a large document, several values share one.
     pub(super) fn has_each_value(&self) -> bool {
         self.hashes.has_each_value()
     }

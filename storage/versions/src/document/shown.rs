@@ -3,6 +3,12 @@
 //! That takes two steps. [`nodes`] decides what each path shows: after concurrent writes a path has several entries, of
 //! which one wins and the others are conflicts. [`render`] then writes the nodes as JSON. The result depends only on
 //! the set of entries, so all replicas with the same entries show the same document.
+//!
+//! An *entry* is a small part of one write, with a path and a kind. Entries come sorted by path, and the path of a
+//! member begins with that of its object. A key can expire and be written again, so only the entries of the last
+//! `Life`, the writes since its latest creation, are shown.
+//!
+//! The file also reads the number that an increment adds to, and lists the conflicts for a response.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -64,7 +70,9 @@ pub(super) fn node<'a>(
     let path = at_path.iter().find(|entry| counts(entry))?.path;
     let has = |kind| at_path.iter().any(|entry| entry.kind == kind && counts(entry));
 
-    // The winner comes first. Doubtful values rank below all others.
+    // The winner comes first: the latest value, which has the highest `rank`. But `Kind::Doubtful` sorts after
+    // `Kind::Value`, and so loses. A doubtful value comes from a conditional restore, or from a PUT whose client may
+    // not have changed it.
     let mut ranked: SmallVec<_, 2> = at_path.iter().filter(|entry| entry.kind.is_value() && counts(entry)).collect();
     ranked.sort_by_key(|entry| (entry.kind, Reverse(entry.rank())));
 
@@ -77,7 +85,8 @@ pub(super) fn node<'a>(
         }
     }
 
-    // Increments add to the winner if that is a whole number. Otherwise their sum is a further value, which ranks last.
+    // A tally is the sum of one storage instance's increments. Increments add to the winner if that is a whole number.
+    // Otherwise their sum is a further value, which ranks last.
     if has(Kind::Tally) {
         let sum = Counter::of(at_path).sum(&counts);
         match values.first().and_then(|value| parse_integer(value)) {

@@ -2,6 +2,9 @@
 //!
 //! After concurrent writes, a field has several values, of which readers get only one. A later merge can bring any of
 //! the others to the front, so a replica indexes all of them (X1).
+//!
+//! A document is stored as *entries*, each with a path. A value has one entry, and a counter has a `Kind::Tally` entry
+//! for each storage instance that has added to it. A *pointer* is the list of names in a JSON Pointer.
 
 use std::borrow::Cow;
 
@@ -15,6 +18,8 @@ impl Object {
     ///
     /// `extract` decides what one stored value contributes. Its arguments are the index of the pointer, the part of the
     /// value that the pointer leads to, the whole value, and the names of the pointer that lead into the value.
+    /// For the pointer `/tags/0` and the value `["a","b"]` stored at `/tags`, the last three are `"a"`, `["a","b"]` and
+    /// the name `0`.
     pub(crate) fn stored_at<'a>(
         &'a self,
         pointers: &[&[String]],

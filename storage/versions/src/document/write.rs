@@ -3,6 +3,18 @@
 //! [`Object::edit_on`] is called while the key is locked. It lets a [`Draft`] work out the new entries, checks them
 //! against the size limits, and only then changes the object.
 //!
+//! A document is stored as *entries*: small parts of writes, each with a path, a kind and a dot. *Fields* are the
+//! entries that contribute to the JSON. Each write takes two dots: one for its *head*, the entry that stands for the
+//! whole write, and the one before it (`fields_dot`) for its other entries. These terms come from other files:
+//!
+//! - The `Author` is the storage instance that carries out the write. It has the two dots, and the client's context
+//!   (`seen`).
+//! - `footing` is what the author can rely on in the other replicas. It is *exact* from cluster version 8 on, in which
+//!   an ambiguous write is refused instead of guessed.
+//! - The `SeenFields` come in the client's context token, and have hashes of the values that the client has read.
+//! - A `Life` is the writes from a creation of the document to its expiry. The entries of an expired *predecessor* stay
+//!   for a while, because another replica may have renewed its TTL.
+//!
 //! One case needs a second draft. A PUT with a context is *partial* if it writes only the values that its client has
 //! changed. A write that removes an object without having seen such a PUT would *tear* the object: it would leave only
 //! the changed values. But an object must be whole or gone (D5).
@@ -62,9 +74,11 @@ impl Object {
 
         let PreparedWrite { entries, receipt, has_spared } = self.prepare_write(edit, &seen_fields, author, footing)?;
 
-        // This looks at the object's context as it was before the write.
+        // The client's context with this write added. It is computed from the object's context as it was before the
+        // write.
         let seen_with_write = author.seen.map(|seen| self.with_own_write(seen.clone(), author));
 
+        // The object has all the author's writes above the counter `knows_after`, so its context can cover that range.
         self.context.insert_range(author.knows_after, author.head);
         debug_assert!(self.context.contains(author.dot), "the context covers the new entries");
 
@@ -91,6 +105,7 @@ impl Object {
         author: &Author<'_>,
         footing: ReplicaAssumptions,
     ) -> Result<PreparedWrite, DocumentError> {
+        // The stored entries, plus corrections to counters for increments that have expired or were applied twice.
         let held = self.entries_with_derived(author.dot);
         let held = held.to_vec();
         let life = Life::of(held.iter().copied()).at(author.now_us);
@@ -109,8 +124,9 @@ impl Object {
             entries = draft.finish(&self.context)?;
         }
 
-        // The members that a PUT leaves out may have gone with their whole object, by a write that its client has seen
-        // and this node has not. Removing those members one by one would leave the part that another PUT has changed.
+        // A draft is behind if this node lacks writes that the client has seen. One of those may have removed a whole
+        // object, which would be why the PUT leaves out its members. Removing them one by one would leave the part that
+        // another PUT has changed. So the PUT is refused, if the footing is exact.
         let may_tear = draft.is_behind && matches!(edit.action, Action::Replace(_));
         if may_tear && !merge::torn_objects(&partial, &held, &entries.to_vec(), |_| true).is_empty() {
             draft.refuse_if_exact()?;
@@ -130,6 +146,7 @@ impl Object {
     /// Adds a write to its client's context. If the client has seen the instance's previous write, the new dot extends
     /// the same range, so a series of writes through one instance does not grow the context.
     fn with_own_write(&self, mut seen: CausalContext, author: &Author<'_>) -> CausalContext {
+        // The instance's previous write has taken its two highest counters in the context.
         let previous_head = Dot { counter: self.context.highest(author.dot.actor), ..author.dot };
         let previous_fields = fields_dot(previous_head);
 
@@ -146,6 +163,7 @@ impl Object {
     fn context_after(&self, seen: CausalContext, dot: Dot) -> CausalContext {
         let entries = &self.as_document().entries;
         let life = Life::of(entries.iter());
+        // A client that has seen one attempt of a request counts as having seen the others.
         let duplicates = duplicates::of_seen(&seen, &self.receipts());
 
         let is_change =
@@ -153,6 +171,8 @@ impl Object {
         let is_unseen = |dot: &Dot| !seen.contains(*dot) && !duplicates.contains(*dot);
         let mut unseen = entries.iter().filter(is_change).map(|entry| entry.dot).filter(is_unseen).peekable();
 
+        // The client has missed nothing, so it gets the document's own context. `seen_after` and `fitted` cut a context
+        // to the size of a token.
         if unseen.peek().is_none() {
             return self.seen_after(Some(&seen)).into_owned();
         }
@@ -212,7 +232,8 @@ struct DocumentSize {
 }
 
 impl DocumentSize {
-    /// Measures both what readers can get, including conflicts, and the values that are stored. The larger one counts.
+    /// Measures both what readers can get, including conflicts (concurrent values that are not shown), and the values
+    /// that are stored. The larger one counts.
     fn of(entries: &[Entry<'_>]) -> Self {
         let nodes = shown::nodes(entries);
         let mut json = Length::default();

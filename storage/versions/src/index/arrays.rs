@@ -3,6 +3,9 @@
 //! An ordinary pointer names one item by its index. With this option, `/lines/sku` or `/lines/*/sku` finds the `sku` of
 //! every item in `lines`, and the key gets an index entry for each of them. Only *plain* values are collected, which
 //! are those that are neither objects nor arrays.
+//!
+//! A pointer is passed as the list of its `names`. A `Cursor` walks JSON text: `peek` returns the first byte of the
+//! next value, `value` consumes that value and returns its text, and `each_part` visits its members or items.
 
 use std::convert::Infallible;
 

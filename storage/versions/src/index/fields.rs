@@ -3,6 +3,10 @@
 //! A definition has two external forms. Clients write it as JSON, such as `["/status","/created"]`. Between nodes it
 //! travels as a list of strings, its [words](IndexFields::words). In both, the word `group` before the pointers makes
 //! an index whose queries stay within one group of keys.
+//!
+//! The `IndexOptions` apply to all fields: `keep_missing` keeps a value in the index if it lacks a field after the
+//! first, `ignore_case` compares texts without regard to case, and `through_arrays` lets a pointer lead into each item
+//! of an array.
 
 use std::fmt;
 use std::sync::Arc;
@@ -129,7 +133,8 @@ impl IndexFields {
         Self::new(&words, options)
     }
 
-    /// Brings a value from a query into the form that the index stores. `None` if that form is too long.
+    /// Brings a value from a query into the form that the index stores, by folding its case if the index ignores case.
+    /// `None` if that form is too long.
     pub fn compared(&self, value: Literal) -> Option<Literal> {
         if self.options.ignore_case { value.folded() } else { Some(value) }
     }

@@ -1,12 +1,17 @@
 //! Lets a search skip the further index entries of a key without reading its row (X6). Bytes:
 //! `docs/internals/formats.md`.
 //!
-//! An array gives a key many entries. Only the first of them in the searched range is the key's *position*, at which it
+//! An index entry is one *term* (an encoded value) for each indexed field, followed by the key. An array gives a key
+//! many entries, one for each item. Only the first of them in the searched range is the key's *position*, at which it
 //! appears in the results. If a search read the row for each entry to find that out, its cost would grow with the
 //! square of the array's length.
 //!
 //! So each entry stores where its *neighbours* are: the previous and the next entry of the same version. If the
 //! neighbour that the search meets first is in the range too, this entry is not the position.
+//!
+//! An entry stores only the beginning of each neighbour. If the entry is `tpear` and the one before it is `tpeach`, it
+//! stores that they share 4 bytes and that `c` follows. A search from `tp` can then tell that the neighbour is in its
+//! range.
 
 use std::cmp::{Reverse, min_by_key};
 
@@ -49,7 +54,8 @@ pub struct Neighbours {
 }
 
 impl Neighbours {
-    /// The entry has no neighbours in any range, or they are not known.
+    /// The entry has no neighbours in any range, or they are not known. The prefixes are the byte 0, and `ABOVE_ALL`, a
+    /// byte that sorts after every entry.
     pub const NONE: Self =
         Self { before: NeighbourPrefix { shared: 0, next: 0 }, after: NeighbourPrefix { shared: 0, next: ABOVE_ALL } };
 

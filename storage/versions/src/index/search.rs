@@ -10,6 +10,12 @@
 //! An entry only nominates a key, because the replica may be stale (X2). Each replica sends a [reduced](Search::reduce)
 //! row, and the coordinator merges these and [evaluates](Search::evaluate) the result. A key with several matching
 //! values appears once, at the first of their positions (X3).
+//!
+//! A second kind of search lists the *skipped* keys: those with too many entries or too long a value for the index.
+//! Each has a special entry, which begins with `SKIPPED`.
+//!
+//! A `Literal` is a JSON value held as its term. The first byte of a term gives its type, and the last is a zero
+//! (`END`). `Versions` has the entries of each version of a row.
 
 use std::time::Duration;
 
@@ -35,8 +41,9 @@ pub struct Search {
     /// Otherwise a key would come again on a later page once its first sibling has expired. The field is not sent to
     /// replicas.
     pub began_us: Option<u64>,
-    /// In the request for a page: the replica also names the keys that have left the page while it was read, or within
-    /// this time before (X7). Needs cluster version 11.
+    /// In the request for a page of results: the replica also names the keys that a write has moved out of the page's
+    /// range while it was read, or within this time before. So a key that still matches is not missed (X7). Needs
+    /// cluster version 11.
     pub look_back: Option<Duration>,
 }
 
@@ -60,7 +67,8 @@ pub enum Range {
 
 /// UTF-8 never has this byte, so it is above every position.
 pub(super) const ABOVE_ALL: u8 = 0xff;
-/// In a summary, precedes the terms of a version that is a hit.
+/// In a summary, each value is replaced by its length and a *note*. The note of a version that is a hit is this byte,
+/// followed by the terms of its position.
 const HIT: u8 = 1;
 /// The most bytes that a term has in addition to its text or digits.
 const TERM_OVERHEAD_BYTES_MAX: usize = 7;
@@ -154,6 +162,7 @@ impl Search {
         order: Order,
         (now_us, conflict): (u64, Conflict),
     ) -> Option<(String, Object)> {
+        // A document is stored in parts. This builds its JSON, as the value of its one version.
         row.render();
 
         let mut first: Option<Vec<u8>> = None;

@@ -3,6 +3,12 @@
 //! An entry is one *term* (an encoded value) for each field of the index. A field that is an array has a term for each
 //! item, and the value then has an entry for each combination of its fields' terms.
 //!
+//! For example, `{"tags":["a","b"],"size":1}` has two entries in an index on `/tags` and `/size`: the terms of `a` and
+//! 1, and those of `b` and 1. A *plain* value is one that is neither an array nor an object.
+//!
+//! A version that lacks a field has no entries, unless the index lets it lack that field (`may_lack`: the option
+//! `keep_missing`, for any field but the first). It then gets the term `MISSING` there, which sorts before all others.
+//!
 //! Every stored version is indexed, including those that readers do not get, because a merge may bring any of them to
 //! the front (X1). A document has no whole versions, so each combination of its fields' concurrent values counts as
 //! one.
@@ -152,7 +158,9 @@ impl Versions {
         self.all.iter().flatten().map(|entry| 2 * size_of::<String>() + entry.capacity()).sum()
     }
 
-    /// The entries to store: those of all versions, and the entry of a key that exceeds a limit.
+    /// The entries to store: those of all versions, and the entry of a key that exceeds a limit. Each comes with its
+    /// `Neighbours`, which say where the version's previous and next entries are, so that a search can pass over all
+    /// but the first.
     pub fn entries(&self) -> BTreeMap<&str, Neighbours> {
         let mut all = BTreeMap::new();
         if self.has_skipped {
@@ -308,7 +316,8 @@ impl<'a> EntryCollector<'a> {
 
 /// The value of a field in a JSON text. `part` is what the names lead to as an ordinary JSON Pointer.
 ///
-/// If there is such a part, the names meet no array that they could lead through. So most values are read only once.
+/// If there is no such part, and the field may lead through arrays, the values in all items are gathered into one
+/// array. If there is one, the names meet no array that they could lead through. So most values are read only once.
 fn found_at<'a>(field: &Field, part: Option<&'a [u8]>, json: &[u8], names: &[String]) -> Option<Cow<'a, [u8]>> {
     match part {
         None if field.leads_through_arrays => arrays::gather(json, names).map(Cow::Owned),

@@ -2,6 +2,11 @@
 //!
 //! Each `put_` function has a `read_` function that takes the same fields in the same order, and checks them.
 //! `docs/internals/formats.md` has the byte table.
+//!
+//! An `Intent` has a `Lock`, the number of the attempt that stored it, the receipt that it leaves if it is applied, and
+//! its `Effect` on the register. The lock has a `Serial`, which tells the intent from the others of its key, and its
+//! `Role` as a primary or a secondary. An `IntentId` is a key and a serial. A `Step` is a request to act on one intent,
+//! for example to commit it.
 
 use std::num::NonZeroU64;
 
@@ -14,7 +19,8 @@ use crate::{ActorId, Dot, EnvelopeError, Generation, Key, Receipt, Round, Series
 
 type Result<T> = std::result::Result<T, EnvelopeError>;
 
-// The flags of an intent's receipt.
+// The flags of an intent's receipt: the request has had several attempts, and the client itself has marked one as a
+// retry.
 const RETRIED: u8 = 1;
 const RESENT: u8 = 2;
 
@@ -97,6 +103,7 @@ pub(crate) fn put_intent(sink: &mut impl Sink, intent: &Intent) {
     }
 }
 
+/// `whole` is the reader's buffer, whose memory the value in the intent shares.
 pub(crate) fn read_intent(reader: &mut Reader<'_>, whole: &Bytes) -> Result<Intent> {
     let lock = read_lock(reader)?;
     let attempt = reader.u64()?;
@@ -112,7 +119,8 @@ pub(crate) fn read_intent(reader: &mut Reader<'_>, whole: &Bytes) -> Result<Inte
         _ => return Err(EnvelopeError::Content("an unknown effect of an intent")),
     };
 
-    // Applying the intent names the new version through its last past write, so there must be one.
+    // A register's version lists the write that made it as its last *past write*. Applying the intent stores the dot by
+    // which clients know the version there, so there must be one.
     if matches!(&effect, Effect::Write(version) if version.metadata.past_writes.is_empty()) {
         return Err(EnvelopeError::Content("an intent whose version names no write"));
     }

@@ -4,6 +4,9 @@
 //! A row is reaped some time after its delete, and its context goes with it. What remains is the partition's stable
 //! context: the writes that every replica has seen. Several functions here take that as `known`. If `known` covers a
 //! version and a replica does not have it, the version must have been replaced.
+//!
+//! `Object::all` has every version: the siblings, and the duplicates that a retried request has left and readers do not
+//! get. `rejoin_duplicates` moves the duplicates into `siblings`, and `set_duplicates_apart` takes them out again.
 
 use smallvec::SmallVec;
 

@@ -10,6 +10,10 @@
 //!
 //! As long as neither attempt is replaced, the object keeps both. One is in `siblings`, where readers see it, and the
 //! other is in `duplicates`. [`Object::update`] and [`Object::merge`] call the functions in this file.
+//!
+//! The file also merges the receipts of two objects, and keeps one version where duplicates would make a merge remove
+//! all. `Object::all` has the versions of both lists. An object *holds* a version that it still has, and has *replaced*
+//! one that its context covers but that it does not hold. The latest version has the highest `rank`.
 
 use std::cmp::Ordering;
 
@@ -31,7 +35,8 @@ impl Object {
         // 2. Its successor goes on without the addition.
         // 3. The client retries. If the receipt were merged in, it would report success for an addition that is lost.
         //
-        // In an eventual bucket both counters are 0, so the receipts are always joined.
+        // All versions of a register have the actor `REGISTER`, and the later one has the higher counter. In an
+        // eventual bucket both counters are 0, so the receipts are always joined.
         let own_counter = self.context.highest(ActorId::REGISTER);
         let other_counter = other.context.highest(ActorId::REGISTER);
         if other_counter > own_counter {
@@ -85,10 +90,12 @@ impl Object {
         //    although no client has deleted the key.
         let removes_all = to_remove.len() == self.all().count();
         if removes_all && let Some(latest) = self.all().max_by_key(|version| version.rank()) {
+            // Mark the request's other attempts as superseded, so that no later merge takes them for replaced.
             receipts.supersede(latest.metadata.write_id, latest.dot);
             to_remove.retain(|dot| *dot != latest.dot);
         }
 
+        // `cover` removes the versions, and keeps their dots in the context.
         self.cover(&to_remove.into_iter().collect());
     }
 

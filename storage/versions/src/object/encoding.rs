@@ -1,4 +1,7 @@
 //! Turns an object into its envelope and back, and reduces it to a summary. The byte format itself is in `envelope.rs`.
+//!
+//! Both include the *duplicates*: further versions of a retried request, which an object keeps apart from its
+//! `siblings` because readers do not get them. `all` returns both kinds.
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -47,7 +50,8 @@ impl Object {
         self.summary_with(|_| Vec::new())
     }
 
-    /// A [summary](Self::summary) in which a note on each plain value follows its length.
+    /// A [summary](Self::summary) in which the length of each value is followed by `note(value)`. An index query puts
+    /// the value's position in the index there. A document gets no note.
     pub fn summary_with(mut self, note: impl Fn(&[u8]) -> Vec<u8>) -> Self {
         if self.is_document() {
             self.summarize_document();

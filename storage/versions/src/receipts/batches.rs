@@ -32,6 +32,8 @@ pub struct LinePosition {
 
 impl LinePosition {
     /// Whether two lines on one key can have these positions in the same batch.
+    ///
+    /// For example, line 3 with rank 0 and line 5 with rank 4 cannot: the rank rises by at most 2 between them.
     fn fits(self, other: Self) -> bool {
         let (first, second) = if self.index <= other.index { (self, other) } else { (other, self) };
         let Some(first_rank) = first.rank else { return true };

@@ -32,6 +32,7 @@ impl Citations {
     /// Adds the citations in `other` that are missing here, as far as there is room.
     #[must_use]
     pub fn with(&self, other: &[u8]) -> Self {
+        // A citation has no time, so the decoded receipts all get the time 0.
         let own = || Receipt::cited(&self.0, 0);
         let missing = Receipt::cited(other, 0).filter(|receipt| own().all(|cited| cited != *receipt));
         Self::of(own().chain(missing))
@@ -61,6 +62,7 @@ impl Object {
         let retried = receipts.citations();
 
         let is_recent = |at_us: u64| at_us.saturating_add(Receipt::CLIENT_WINDOW_US) >= now_us;
+        // A client may retry for `CLIENT_WINDOW_US`. If no version is that recent, only the retried requests are cited.
         if !self.siblings.iter().any(|version| is_recent(version.metadata.modified_us)) {
             return retried;
         }
@@ -81,7 +83,8 @@ impl Object {
 }
 
 impl Receipts {
-    /// The [citations](Object::citations) of a plain value with these receipts.
+    /// The [citations](Object::citations) of a plain value with these receipts. A receipt awaits a replica if its
+    /// request was retried after `settled_us`, the time up to which every replica has seen the retried requests.
     pub(crate) fn citations(&self) -> Citations {
         if mutant("cites no retries") {
             return Citations::default();
@@ -89,6 +92,7 @@ impl Receipts {
         self.cite_latest(|receipt| receipt.awaits_replica(self.settled_us))
     }
 
+    /// Cites the latest receipts that are needed, except those of attempts whose place another attempt has taken.
     fn cite_latest(&self, is_needed: impl Fn(&Receipt) -> bool) -> Citations {
         let needed = self.iter().rev().filter(|receipt| is_needed(receipt) && !receipt.is_superseded);
         Citations::of(needed.take(CITED_MAX).copied())

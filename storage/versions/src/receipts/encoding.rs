@@ -3,6 +3,17 @@
 //! An object keeps its receipts encoded, so an operation that does not need them does not pay for them. A busy row has
 //! thousands, so each receipt stores its time, counter and sum as differences. The fields that later cluster versions
 //! have added come after all the receipts, in optional parts.
+//!
+//! The encoding has these parts, in this order:
+//!
+//! - Two *horizons*: the latest time and the highest counter among the receipts that the row has forgotten. One is for
+//!   ids that forwarding nodes have chosen, and one for requests with an `Idempotency-Key`.
+//! - `settled_us`, the time up to which every replica has seen the retried requests.
+//! - The receipts, the oldest first.
+//! - Four optional parts. The first has `answered_us`, up to which the receipts of earlier requests in a series are
+//!   dropped, and each receipt's series. Then come the *fingerprints* (longer hashes of the requests), the *positions*
+//!   of lines in their batches, and `knows_after`, the counter up to which a fallback may have forgotten its own
+//!   writes.
 
 use std::num::NonZeroU64;
 
@@ -14,7 +25,9 @@ use super::{LinePosition, Receipt, Receipts, Series};
 use crate::wire::{Reader, Sink, from_zigzag, zigzag};
 use crate::{ActorId, Dot, EnvelopeError, Object};
 
-// The flags of a receipt.
+// The flags of a receipt, in this order: the request has had several attempts; another attempt has taken the place of
+// this one; the total of an increment follows; a trace follows, which tells what an edit of a document has written; the
+// client itself has marked an attempt as a retry.
 const RETRIED: u64 = 1;
 const SUPERSEDED: u64 = 2;
 const SUM: u64 = 4;
@@ -175,6 +188,7 @@ impl DeltaCoder {
         if let Some(sum) = receipt.sum {
             out.put_varint(zigzag(sum.wrapping_sub(self.sum)));
             self.sum = sum;
+            // Only the increment of a document records its amount.
             if dot.actor != ActorId::REGISTER {
                 out.put_varint(zigzag(receipt.amount.unwrap_or(0)));
             }

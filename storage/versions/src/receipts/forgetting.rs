@@ -10,12 +10,14 @@
 //! is applied without a receipt only if its first attempt began after the horizon. The limits in this file therefore
 //! decide how many retries are refused, but never whether a retry with an age counts twice.
 //!
-//! Three more terms are used below:
+//! Four more terms are used below:
 //! - A request's *window* is the time for which its receipt normally stays.
 //! - A time is *settled* once every replica has seen all that was written up to it.
 //! - A receipt *awaits a replica* if its request was retried and its time is not settled. An absent replica may hold
 //!   another attempt, and the merge will need both receipts to recognise the duplicate. Such a receipt stays even if it
 //!   is below the horizon.
+//! - A request is *answered* once the row has a later one of the same series. Its client then has the response, so its
+//!   receipt does not count towards the limits, and goes once `answered_us` has reached it.
 
 use rondo_simulation::mutant;
 
@@ -138,9 +140,10 @@ impl Receipt {
 
     /// How many later receipts push this one out at this age.
     ///
-    /// The number grows with the age, so that a key with 100 writes a second keeps all receipts of [`BUSY_WINDOW_US`]. A much
-    /// busier key outruns that growth at once, and its row stays small. Each write copies and sends the whole row, and no
-    /// affordable number of receipts would cover the transit time of a retry there.
+    /// The number grows with the age, so that a key with 100 writes a second keeps all receipts of [`BUSY_WINDOW_US`].
+    /// A receipt that is 5 s old, for example, survives fewer than 128 + 5 × 200 later ones, and such a key has had 500
+    /// writes since. A much busier key outruns that growth at once, and its row stays small. Each write copies and
+    /// sends the whole row, and no affordable number of receipts would cover the transit time of a retry there.
     fn pushed_out_by(&self, age_us: u64) -> usize {
         if mutant("keeps few receipts of a busy key") {
             return Receipts::KEPT;

@@ -34,6 +34,7 @@ impl Object {
         // The row has what all replicas hold, so no receipt has to wait for an absent one.
         receipts.forget(now_us, u64::MAX);
 
+        // Only the latest `KEPT` are passed on: as many as a row remembers at any rate of writes.
         let of_clients = Vec::from_iter(receipts.iter().filter(|receipt| receipt.has_idempotency_key()));
         let first = of_clients.len().saturating_sub(Receipts::KEPT);
 

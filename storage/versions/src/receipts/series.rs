@@ -18,6 +18,10 @@
 //!
 //! - **V13** A later request of a series shows that the client has the responses to the earlier ones. Their receipts can go
 //!   without shortening the row's memory of any other request, and a late attempt of them is refused.
+//!
+//! `Receipts::kept` has a row's receipts, the oldest first. Its `answered_us` is the time up to which the receipts of
+//! answered requests are dropped. It is stored with the row, so a merge drops the same ones at every replica. The
+//! receipt of a request that was retried is not dropped in this way.
 
 use std::num::NonZeroU32;
 

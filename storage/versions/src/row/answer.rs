@@ -2,6 +2,11 @@
 //!
 //! The row is still stored and sent to the other replicas, because the client needs their acknowledgements, and they
 //! may lack the first attempt.
+//!
+//! The request is a `Change`, and the response an `Updated`. A change with `beside` stores further versions as siblings
+//! of its own, each under its own write id. The context in a response covers the write and what its client had seen,
+//! but no concurrent version that the client has not seen. `Object::answer_context` computes it for plain values, and
+//! `Object::context_of_retry` for documents.
 
 use crate::{CausalContext, Change, Metadata, Object, Receipt, Sibling, Updated};
 
@@ -66,6 +71,7 @@ pub(super) fn of_version(row: &Object, change: &Change, version: &Sibling, now_u
         siblings: row.shown(now_us, change.conflict).count(),
         modified_us: version.metadata.modified_us,
         expires_us: version.metadata.expires_us,
+        // `hinted` and `base` are for the store to fill in, and the caller marks a replay.
         hinted: 0,
         has_counters: row.has_counters(),
         citations: row.citations(),

@@ -3,6 +3,11 @@
 //! `row.rs` first calls [`check_is_current`], to find out whether this replica knows enough for the edit, and then
 //! [`write()`]. The edit itself is made by the `document` module. This file gives it its dots, records its receipt, and
 //! builds the response.
+//!
+//! An edit stores *entries*, small parts of the write such as one field's value, and a *head*, the entry that stands
+//! for the whole write. Two less common cases are here too. `write_all` handles a write that brings several versions
+//! (`Change::beside`). `may_have_duplicate` keeps the receipt of an increment for longer while a replica is
+//! unreachable.
 
 use super::{Facts, Refusal, RequestHistory};
 use crate::document::{Action, Author, Edit, ReplicaAssumptions};
@@ -11,7 +16,8 @@ use crate::{CausalContext, Change, Dot, Metadata, Object, Receipt, Receipts, Upd
 /// How many receipts of its increments a node without a quorum keeps until all replicas have seen them.
 const UNCONFIRMED_INCREMENTS_MAX: usize = 384;
 
-/// Refuses an edit that needs what the other replicas hold, unless the coordinator has already tried to get it.
+/// Refuses an edit that needs what the other replicas hold, unless the coordinator has already tried to get it
+/// (`is_final`). After `Refusal::Behind`, the coordinator reads those replicas and tries again.
 pub(super) fn check_is_current(row: &Object, change: &Change, facts: &Facts<'_>) -> Result<(), Refusal> {
     let Some(edit) = &change.edit else { return Ok(()) };
     if change.findings.is_final {
@@ -23,6 +29,7 @@ pub(super) fn check_is_current(row: &Object, change: &Change, facts: &Facts<'_>)
         Action::Add(..) => CausalContext::default(),
         _ => change.context.clone().unwrap_or_default(),
     };
+    // What every replica has seen need not be fetched, so it is removed from `needed`.
     facts.stable.settle(&mut needed);
 
     // 1. A client reads a field at n1.
@@ -66,8 +73,11 @@ pub(super) fn write(
         metadata: &change.metadata,
         stable: &stable.seen,
         gone: &stable.gone,
+        // The request has an `Idempotency-Key`, and a hint on this node shows that a replica is missing writes.
         is_apart: Metadata::is_chosen_by_client(change.metadata.write_id) && facts.node.keeps_hints(),
     };
+    // What the edit can rely on: cluster version 8, that the row has all that a quorum held, and the time before which
+    // all replicas have seen every TTL.
     let footing = ReplicaAssumptions {
         is_exact: facts.keeps_receipts(row),
         has_quorum: change.knows_quorum(),

@@ -51,10 +51,11 @@ pub trait Node {
     fn keeps_hints(&self) -> bool;
 
     /// The time before which receipts of requests with an `Idempotency-Key` may have been reaped with an earlier row of
-    /// the key. The caller knows that no row with a receipt from `reapable_us` or later was reaped.
+    /// the key. A retry that began before then may have been applied without leaving a trace. The caller knows that no
+    /// row with a receipt from `reapable_us` or later was reaped.
     fn removed_until_us(&self, reapable_us: u64) -> u64;
 
-    /// Whether the key is known to have had this request in a generation that has ended.
+    /// Whether the key is known to have had this request in an earlier generation, before its bucket changed its mode.
     fn has_ended_request(&self, id: u64) -> bool;
 
     /// The size of a key's values up to which the node has the memory for further siblings.
@@ -67,8 +68,9 @@ impl Facts<'_> {
     /// Whether a write to this row leaves a receipt, as it does from cluster version 8 on.
     ///
     /// The row itself can show that the cluster is that far, because another replica may have learnt of the version
-    /// first and sent a row in the new format. A write in the old format would then leave no receipt, and its retry
-    /// would be applied again.
+    /// first and sent a row in the new format: one with receipts, or a document with a *lineage* (the list of the
+    /// writes that a write builds on). A write in the old format would then leave no receipt, and its retry would be
+    /// applied again.
     pub(super) fn keeps_receipts(&self, row: &Object) -> bool {
         row.has_receipts() || self.has_exact_writes || row.has_lineage()
     }

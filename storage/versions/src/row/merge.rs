@@ -6,6 +6,12 @@
 //! - It keeps out versions that were replaced so long ago that the row no longer shows it. For that it uses the
 //!   partition's stable context: the writes that every replica has seen.
 //! - It reports whether one side already had everything, so that the store can skip the write or the encoding.
+//!
+//! While a node copies a partition, it does not yet have the rows that the stable context refers to. So it refuses an
+//! old object that may have been replaced, and leaves it to the copy. The file also has `learn`, which merges what a
+//! coordinator has read into the row before a client's write.
+//!
+//! One object *dominates* another if merging the other into it would change nothing.
 
 use rondo_ring::ReplicationFactor;
 use rondo_simulation::mutant;
@@ -59,7 +65,8 @@ pub enum Merged {
     Missing,
     /// The row already had all of it.
     Unchanged {
-        /// See [`Object::concurrent_with`].
+        /// The values in the row that the incoming write has not seen, for its coordinator
+        /// ([`Object::concurrent_with`]).
         concurrent: ConcurrentDots,
     },
     /// The incoming object takes the place of the row.
@@ -73,12 +80,13 @@ pub enum Merged {
     Joined {
         /// The new row.
         row: Object,
-        /// See [`Object::concurrent_with`].
+        /// The values in the row that the incoming write has not seen, as in `Unchanged`.
         concurrent: ConcurrentDots,
     },
 }
 
-/// Merges an object from another node into the row (V1). See [`Facts`] for `stable` and `expected`.
+/// Merges an object from another node into the row (V1). `stable` has the writes that every replica has seen.
+/// `expected` is set while this node copies the partition, and is the stable context that will hold afterwards.
 #[inline]
 pub fn merge(
     mut row: Row,

@@ -35,7 +35,7 @@ pub enum Refusal {
     IdempotencyKeyReused,
     /// An earlier attempt of the request may have been carried out, and its receipt is forgotten (V12).
     OutcomeForgotten,
-    /// A later line of the same batch has taken effect (V16).
+    /// A later line of the same batch has taken effect on the key, so this line would be applied out of order (V16).
     Overtaken,
     /// The node may have lost writes of the key, so it cannot evaluate a condition.
     Distrusted,

@@ -8,6 +8,13 @@
 //! A leader sometimes writes the present value again under a new dot, for example to have a majority accept it in its
 //! own round. Clients must not notice, so a version keeps its first dot as its *name*.
 //!
+//! A request can have several *attempts*, because a client or a node that gets no response sends it again. An attempt
+//! that is applied leaves a receipt, and `RequestHistory` holds the row's decoded receipts. A later attempt that finds
+//! the receipt gets the first outcome again. One that finds none is refused if the row may have forgotten it.
+//!
+//! A write is described by a `Change`. Its `attempt.is_repeated` marks a retry, and `attempt.asked_us` is the
+//! *request's time*: when the node that the client asked began it, or 0 if that is not known.
+//!
 //! `register/operation.rs` has the requests, `register/new_version.rs` computes the value that a write stores, and
 //! `register/intents.rs` handles the requests of transactions.
 
@@ -80,6 +87,7 @@ pub enum Verdict<'a> {
 pub struct Kept {
     /// The response.
     pub outcome: RegisterOutcome,
+    /// The receipts to store if the version is [written again](Self::write_again).
     history: Option<RequestHistory>,
 }
 
@@ -133,7 +141,7 @@ impl NextVersion<'_> {
 
         let outcome = match origin {
             Origin::Write(change) => {
-                // The counter of the last past write is the version's name.
+                // A version lists the write that made it as its last past write, whose counter is the version's name.
                 let own = version.metadata.past_writes.last_mut().expect("invariant: a new version names its write");
                 own.counter = dot.counter;
 
@@ -177,6 +185,7 @@ pub fn evaluate<'a>(
     facts: &Facts<'_>,
 ) -> Result<Verdict<'a>, Refusal> {
     let change: &Change = match operation {
+        // `Settle` is a read for anti-entropy, which also brings the replicas up to date.
         Operation::Read | Operation::Settle => return Ok(Verdict::READ),
         Operation::Prepare(prepare) => return intents::prepare(current, prepare, facts),
         Operation::Resolve(step) => return intents::resolve(current, step, attempted_after.is_some(), facts),
@@ -224,7 +233,8 @@ fn replay(
     mut history: RequestHistory,
     facts: &Facts<'_>,
 ) -> Verdict<'static> {
-    // A renewal has kept the name of the version that it renewed.
+    // A renewal has kept the name of the version that it renewed. That is the present one, if it is no later than the
+    // receipt.
     let dot = match current.register() {
         Some(version) if change.renews() && earlier.follows(version) => version.name(),
         _ => earlier.dot,
@@ -282,6 +292,7 @@ fn evaluate_anew<'a>(
         Err(ValueError::NotANumber) => return keep(RegisterOutcome::NotANumber, history),
         Err(ValueError::Invalid(error)) => return keep(RegisterOutcome::Invalid(error), history),
     };
+    // The request has asked to be refused if the present value has a TTL.
     if change.attempt.guards_ttl && has_ttl(current, facts.now_us) {
         return keep(RegisterOutcome::Invalid(DocumentError::RemovesTtl), history);
     }
@@ -344,7 +355,8 @@ fn is_of_earlier_request(earlier: &Receipt, change: &Change, attempted_after: Op
     Metadata::is_chosen_by_client(earlier.id) && (is_first_attempt || is_older)
 }
 
-/// Whether the register still has the version of this receipt, and that shows another request under the same id.
+/// Whether the register still has the version of this receipt, and its content differs from this write's. Two different
+/// requests then have the same id, which holds only a short hash of the content.
 fn has_only_id_of(current: &Object, operation: &Operation, earlier: &Receipt) -> bool {
     // An addition stores its sum, which does not tell what was sent.
     let Operation::Write(change) = operation else { return false };

@@ -18,6 +18,18 @@
 //! A row knows up to which time it has forgotten receipts, its *horizon*. A retry says when its first attempt began,
 //! and is applied only if that was after the horizon.
 //!
+//! The write is a `Change`. Its `attempt` has these fields, among others:
+//!
+//! - `is_repeated` marks a retry by a client or a node, and `is_resent` one by the client itself.
+//! - `since_us` is the earliest time at which the first attempt can have begun.
+//! - `asked_us`, for a register, is when the node that the client asked began the request, or 0.
+//! - `position` is the place of a line in its batch. The lines on one key must take effect in their order, so a line is
+//!   refused as `Overtaken` once a later one has been applied.
+//! - `fingerprint` is a longer hash of the request than its id.
+//!
+//! A request's *retry window* is the time for which its receipt normally stays: 60 s with an `Idempotency-Key`, and 5 s
+//! if a forwarding node has chosen the id.
+//!
 //! Writes to eventual buckets enter at [`RequestHistory::replay`], and writes to registers at
 //! [`RequestHistory::check_attempt`]. `retry/content.rs` compares a request with a stored version, and
 //! `retry/progress.rs` has the few requests that are applied again in spite of their receipt.
@@ -226,7 +238,8 @@ impl RequestHistory {
         since_us < removed_until_us
     }
 
-    /// Whether a retry may have overtaken this attempt, and been forgotten since. This can happen in a register:
+    /// Whether a retry may have been applied before this earlier attempt, and been forgotten since. This can happen in
+    /// a register:
     ///
     /// 1. Ann's first attempt waits, because a transaction has locked the key.
     /// 2. She gives up, and retries through another node. The retry is applied.
@@ -285,10 +298,12 @@ impl RequestHistory {
         receipt.position = attempt.position;
         receipt.knows_after = self.knows_attempts_after(change, receipt.dot);
 
+        // The write of a bucket's conversion brings the ids of the key's recent requests, which get receipts too.
         if !mutant("converts without the receipts") {
             self.receipts.inherit(&attempt.inherited, receipt.dot, self.now_us);
         }
 
+        // This attempt takes the place of any earlier ones, so a merge must not take them for replaced by a client.
         self.receipts.supersede(id, receipt.dot);
         self.receipts.add(receipt);
     }
@@ -337,6 +352,8 @@ impl RequestHistory {
         facts: &Facts<'_>,
     ) -> Result<Option<Updated>, Refusal> {
         let earlier = self.check_attempt(change, facts)?;
+        // A receipt usually means that the request is done. The exceptions are an overwrite that must be written again
+        // to replace a version that it has missed, and a renewal that reuses an `Idempotency-Key`.
         let finished = earlier.filter(|earlier| progress(earlier, row, change) == RequestProgress::Done);
         let Some(earlier) = finished else {
             if self.is_other_increment(change) {
@@ -358,7 +375,7 @@ impl RequestHistory {
         }
 
         if change.attempt.is_repeated {
-            // A write that stores several versions has a receipt for each.
+            // A write that stores several versions (`beside`) has a receipt for each.
             for version in change.beside.iter().flatten() {
                 if let Some(receipt) = self.receipts.of(version.metadata.write_id) {
                     self.record_retry(receipt);

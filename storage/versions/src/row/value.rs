@@ -5,7 +5,16 @@
 //! no replica can have renewed. The rest limits the number and the size of siblings.
 //!
 //! A write that cannot be decided from this replica's row alone is refused with [`Refusal::Behind`]. The coordinator
-//! then reads the other replicas and tries again.
+//! then reads the other replicas and tries again. Its `findings` say how that went: `is_final` that the write must now
+//! be decided, and `is_weak` that no majority was read. `knows_quorum` holds if the row has all that a quorum held.
+//!
+//! The write is a `Change`. Three less common kinds of write have their own rules here:
+//!
+//! - A write with `beside` stores further versions as siblings of its own, in the same step.
+//! - A plain overwrite that has missed a version at another replica is written again, to replace that version. This is
+//!   its *second round*, and `findings.first_round` has its first dot.
+//! - A retry must not undo later writes. So a write leaves a receipt in `history`, the row's decoded receipts, and also
+//!   stores the receipts that its client's context cites.
 
 use rondo_simulation::{mutant, reached};
 
@@ -37,6 +46,7 @@ pub(super) fn write(
     }
     let replaced = with_expired(seen.clone(), row, change, facts)?;
 
+    // The versions beside the write's own get the counters just below this dot.
     let dot = facts.fresh_dot_after(count_beside(change), row, &seen)?;
     let expires_us = facts.expires_us(change.expiration());
 
@@ -49,7 +59,8 @@ pub(super) fn write(
     let size_before = SizeBeforeWrite::measure(row, change, facts);
 
     // This storage instance has not written the key between its previous dot and the new one. So the client's context
-    // can cover all the counters in between, and needs no gap there.
+    // can cover all the counters in between, and needs no gap there. A fallback may have forgotten its writes up to the
+    // counter `knows_after`, so the range begins no lower.
     let previous_counter = row.context.highest(dot.actor).max(facts.knows_after);
     seen.insert_range(previous_counter, dot);
 
@@ -72,6 +83,7 @@ pub(super) fn write(
         siblings,
         modified_us: now_us,
         expires_us,
+        // `hinted` and `base` are for the store to fill in.
         hinted: 0,
         has_counters: false,
         citations: history.map(|history| history.receipts.citations()).unwrap_or_default(),
@@ -203,7 +215,9 @@ fn keep_cited(
             seen.insert(duplicate.dot);
         }
 
-        // A citation does not say whether a fallback made the attempt, so it must stand for no earlier one.
+        // A citation does not say whether a fallback made the attempt, and a fallback may have forgotten its earlier
+        // attempts. With this `knows_after`, the receipt displaces none of theirs. Receipts store the field from
+        // cluster version 11 on.
         if facts.has_fallback_receipts {
             cited.knows_after = cited.dot.counter.saturating_sub(1);
         }
@@ -233,6 +247,7 @@ fn with_expired(
             continue;
         }
 
+        // `stable.expired_us` is the time by which all replicas agree that a version has expired.
         let all_agree = version.has_expired(facts.stable.expired_us);
         let quorum_agrees = needs_room && change.knows_quorum();
         if all_agree || quorum_agrees {

@@ -2,6 +2,10 @@
 //!
 //! The value starts as one piece of text. Only the objects and arrays on the patch's paths are *opened*, which means
 //! parsed into their *parts*: their members or items. Everything else stays text, and is copied to the result as it is.
+//!
+//! A path is the list of names in a JSON Pointer; the empty path is the whole value. A `Cursor` walks JSON text one
+//! value at a time. Parsing, copying and comparing are limited, and a patch that exceeds a limit fails with
+//! `PatchTooLarge`.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +13,8 @@ use bytes::Bytes;
 
 use super::{Cursor, DocumentError, Name, PARTS_MAX, Result, json};
 
-/// A value, and how much more work the patch may cause. The work is limited because the leader holds the key's lock
-/// while it applies the patch.
+/// A value, and how much more work the patch may cause. The work is limited because the leader of a linearizable key
+/// holds the key's lock while it applies the patch.
 pub(super) struct Tree {
     /// `None` if the key has no value.
     root: Option<Node>,
@@ -22,7 +26,8 @@ pub(super) struct Tree {
 
 /// A part of the value.
 pub(super) enum Node {
-    /// Any value, as [canonical](json::canonical) JSON.
+    /// Any value, as [canonical](json::canonical) JSON: the compact form, with sorted members, in which Rondo stores
+    /// it.
     Text(Bytes),
     Object(BTreeMap<String, Node>),
     Array(Vec<Node>),

@@ -1,13 +1,17 @@
 //! Tells which values in a PUT its client has changed (D3), from hashes of the values that the client has read.
 //!
-//! A read puts these hashes into the context token, as part of the [seen fields](super). Each *leaf* of the document,
-//! which is a value or an empty object, is hashed together with its path. A small document gets one hash for each leaf.
-//! In a large one, the leaves are divided into *groups* by their paths, and only the sum of each group's hashes is
-//! kept.
+//! A read puts these hashes into the context token, as part of the [seen fields](super). A `Node` is what the document
+//! shows at one path. Each *leaf*, which is a node with a value or an empty object, is hashed together with its path. A
+//! small document gets one hash for each leaf. In a large one, the leaves are divided into *groups* by the hashes of
+//! their paths, and only the sum of each group's hashes is kept. These groups have nothing to do with grouped buckets.
 //!
 //! Different values can have the same hash. So wherever the value that the client has read is still stored (*intact*),
 //! the new value is compared with that, and the hash only confirms that the stored value is the one that was read. A
 //! hash decides alone only about a value that another write has replaced or removed.
+//!
+//! Hashes come in two widths: *short* ones of 32 bits before cluster version 9, and *long* ones of 64 bits from then
+//! on. A hash normally ignores how a value is spelled (`9.9` or `9.90`). Short hashes may also be *literal* ones, which
+//! do not, because nodes of release 0.2 use those.
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -17,7 +21,8 @@ use crate::wire::{Reader, Sink};
 
 /// The most hashes in a token. If a document has more values, each hash stands for a group of them.
 pub(super) const HASHES_MAX: usize = 256;
-/// How many long hashes a token may have even if there is no room for them. Larger groups would refuse too many writes.
+/// How many long hashes a token may have even if there is no room for them. With larger groups, too many values would
+/// stay `Unknown`, and their writes would be refused.
 const HASHES_MIN: usize = 32;
 /// For how many undecided values of one group every combination is tried, to find the unchanged ones.
 const DOUBTS_MAX: usize = 6;
@@ -288,7 +293,9 @@ impl Hashes {
                 Vec::from_iter(members.iter().copied().filter(|index| changes[*index] == ValueChange::Unknown));
 
             // Without the intact values, the sum stands for the values that were replaced meanwhile. If some of the
-            // undecided values add up to that, they are unchanged, and the others are new.
+            // undecided values add up to that, they are unchanged, and the others are new. For example, the sum is 12
+            // and the intact values make 5. Of two undecided values with the hashes 7 and 4, the first is then
+            // unchanged.
             let unchanged = functions.iter().zip(&intact_sums).find_map(|(hash, intact_sums)| {
                 let sum_of_replaced = seen_sum.wrapping_sub(intact_sums[group]);
                 self.subset_with_sum(&hashes_of(&undecided, *hash), sum_of_replaced)

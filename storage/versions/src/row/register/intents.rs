@@ -8,6 +8,18 @@
 //! [`prepare`] and [`resolve`] handle these two kinds of request. An intent leaves a receipt only when it is applied,
 //! so a receipt on any key shows that the transaction has committed.
 //!
+//! Both return a `Verdict`: the register is kept as it is, or gets a next version, for which the store then chooses a
+//! dot. Even storing or removing an intent writes the present value again under a new dot. Clients do not notice,
+//! because they know a version by its *name*: its first dot, which is stored in its last `past_writes` entry. An intent
+//! is identified by its `Serial`, which has the counter of the version that laid it.
+//!
+//! A transaction that is aborted or retried runs again as a new *attempt*, under the same write id. So a prepare first
+//! looks for a receipt. A key that has none, but may have forgotten one, is *in doubt*. The `Purpose` says what to do:
+//!
+//! - `Lay` lays the intent, and reports any doubt. `LayOrRefuse` is its form at cluster version 9.
+//! - `Trial` evaluates the line, but lays no intent.
+//! - `Recall` only reports whether an attempt has committed.
+//!
 //! The invariants N1 to N14 are listed in `coordinator/src/transaction.rs`.
 
 use std::sync::Arc;
@@ -36,6 +48,8 @@ pub(super) enum Completion {
 }
 
 impl Completion {
+    /// Completes the version, which has just got its dot, and returns the response. Unless an intent is laid, this adds
+    /// the transaction's receipt to `history`.
     pub(super) fn complete(
         self,
         version: &mut Sibling,
@@ -64,7 +78,8 @@ impl Completion {
         };
 
         let receipts = &mut history.expect("invariant: an intent that is applied leaves a receipt (N8)").receipts;
-        // The transaction has committed, so it cannot be refused for lack of room.
+        // The transaction has committed, so it cannot be refused for lack of room. If the row has too many receipts of
+        // retried requests, the oldest go instead.
         if receipt.is_retried {
             receipts.make_room();
         }
@@ -172,6 +187,7 @@ fn earlier_attempts(
 
     let ignores_receipt = mutant("prepares in spite of a receipt");
     match receipt {
+        // The fingerprint is a longer hash of the request than its id. If it differs, this is another transaction.
         Some(receipt) if receipt.fingerprint != change.attempt.fingerprint => {
             return Err(Refusal::IdempotencyKeyReused);
         }
@@ -209,6 +225,7 @@ fn evaluate_line<'a>(
 ) -> Verdict<'a> {
     assert!(current.intent().is_none(), "invariant: a line is evaluated only on a key without an intent (N1)");
 
+    // The line is evaluated like a single request. A check that holds has the outcome `Read`.
     let effect = match evaluate_anew(current, &prepare.line, change, None, facts) {
         Verdict::Write(NextVersion { version, origin: Origin::Write(_), .. }) => Effect::Write(version),
         Verdict::Write(NextVersion { version, .. }) => Effect::Renewal(version),
@@ -330,7 +347,7 @@ fn apply(
         }
     };
 
-    // A committed primary stays without its value, so that the secondaries can look up the decision.
+    // A committed primary stays without its value (`summary`), so that the secondaries can look up the decision.
     version.metadata.intent = secondaries.map(|secondaries| {
         let lock = Lock { serial: intent.lock.serial, role: Role::Committed(secondaries.to_vec()) };
         Arc::new(Intent { lock, ..intent.summary() })
@@ -406,7 +423,8 @@ fn commit_without_primary(
         return Ok(answer(IntentAnswer::Gone));
     }
 
-    // The receipt of a commit would have a higher counter than the primary. There are three ways to lose it.
+    // The receipt of a commit would have a higher counter than the primary. There are three ways to lose it: the row
+    // has forgotten it, the row was reaped, or the bucket has changed its mode.
     let may_be_forgotten = receipts.may_lack_after(step.request, step.serial.counter);
     let may_be_reaped = facts.stable.seen.highest(ActorId::REGISTER) > step.serial.counter;
     let has_new_generation = current.generation != step.serial.generation;

@@ -1,4 +1,8 @@
 //! Computes the value and the metadata that a write gives a register, once the write's conditions are known to hold.
+//!
+//! The write is a `Change`. It brings a whole value, or an `edit` of the JSON that the register holds, or belongs to an
+//! addition. Each version lists the request that wrote it as a `PastWrite`, whose counter is the one by which clients
+//! know the version.
 
 use bytes::Bytes;
 use rondo_simulation::mutant;

@@ -1,4 +1,7 @@
 //! The requests that the leader of a register evaluates: a client's reads and writes, and the parts of a transaction.
+//!
+//! A `Change` describes a client's write: its value and metadata, and its condition and context if it has any. Its
+//! `edit`, if it has one, changes a part of the register's JSON instead of replacing the value.
 
 use rondo_storage_engine::Durability;
 
@@ -53,7 +56,7 @@ impl Operation {
     }
 
     /// Whether the operation needs cluster version 8 or later: it is part of a transaction, is marked as a retry, or
-    /// has a series or a fingerprint.
+    /// has a series or a fingerprint (a hash of the request that is longer than its id).
     #[inline]
     pub fn is_marked(&self) -> bool {
         if matches!(self, Self::Prepare(_) | Self::Resolve(_)) {
@@ -74,7 +77,7 @@ impl Operation {
         }
     }
 
-    /// See [`change`](Self::change).
+    /// Like [`change`](Self::change), but mutable.
     #[inline]
     pub fn change_mut(&mut self) -> Option<&mut Change> {
         match self {

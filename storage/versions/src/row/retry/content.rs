@@ -3,6 +3,10 @@
 //! An equal id does not prove that a request is a retry. A client may use one `Idempotency-Key` for two different
 //! writes, and the id has only a short hash of the content to tell them apart. So while the row still has the version,
 //! the retry rules also compare the value and the metadata.
+//!
+//! The request is a `Change`. An id that comes from an `Idempotency-Key` has its first bit set, followed by 47 bits of
+//! a hash of that key, and 16 of a hash of the content. `Metadata::is_same_request` compares two ids without the
+//! content.
 
 use std::borrow::Cow;
 

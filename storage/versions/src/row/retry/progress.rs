@@ -6,6 +6,9 @@
 //!   some. The other replicas report such versions when they acknowledge the write. The coordinator may then write the
 //!   value again under the same id, with a context that covers those versions and its own first round.
 //! - **A script may use one `Idempotency-Key` for all its renewals.** See [`renews_again`].
+//!
+//! A *round* here is one such writing of the value, not a leader's term. The request is a `Change`: it has an `edit` if
+//! it changes a document, and `beside` if it stores further versions as siblings of its own.
 
 use crate::row::value;
 use crate::{Change, Conflict, Metadata, Object, Receipt};
@@ -71,6 +74,7 @@ pub(super) fn progress(earlier: &Receipt, row: &Object, change: &Change) -> Requ
 /// Earlier releases ignored the `Idempotency-Key` of a renewal, so a script may use one key for all its renewals. If the second one
 /// got the response of the first, its value would expire although each renewal succeeds.
 pub(in crate::row) fn renews_again(change: &Change, row: &Object, earlier: &Receipt) -> bool {
+    // Only a renewal that is not marked as a retry can be a new one.
     if !change.may_renew_again() {
         return false;
     }
