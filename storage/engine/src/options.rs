@@ -37,7 +37,7 @@ pub struct EngineOptions {
     /// Maximum number of batches waiting for the writer. Further batches are rejected as busy. 1 to 65,536.
     pub queue_len: usize,
     /// Maximum total size of the keys and values waiting for the writer. A batch beyond it is rejected as busy, unless
-    /// the queue is empty. 64 KiB to 4 GiB.
+    /// the queue is at most half full. 64 KiB to 4 GiB.
     pub queue_bytes: u64,
     /// Maximum time that a write waits for flushes and compactions that make no progress; ten times as long while one
     /// is running. After that the process ends: the cluster recovers from a node that is down, but not from one that
