@@ -25,55 +25,62 @@ impl ClusterVersion {
     /// Release 0.1.0. Its messages and files name no version, so this is the default.
     pub const FIRST: Self = Self(6);
 
-    /// Release 0.2.0: topologies have a version, and the event history has upgrades.
+    /// Release 0.2.0: the topology records the cluster version, and the event history records upgrades.
     pub const UPGRADES: Self = Self(7);
-    /// Release 0.2.0: the voters decide on bucket properties and tokens, and objects have generations.
+    /// Release 0.2.0: the voters decide on bucket properties and access tokens. Each object records its bucket's
+    /// generation.
     pub const CATALOGUE: Self = Self(7);
-    /// Release 0.2.0: writes can edit JSON. Buckets of documents need the catalogue.
+    /// Release 0.2.0: a write can change part of a JSON value, and a bucket can hold documents.
     pub const DOCUMENTS: Self = Self(7);
-    /// Release 0.2.0: versions say whether they are plain overwrites, and can get a new TTL.
+    /// Release 0.2.0: a stored version records whether a PUT without a context or a condition wrote it. A value's TTL
+    /// can be renewed.
     pub const OVERWRITES: Self = Self(7);
-    /// Release 0.2.0: replicas list folders, ranges and in reverse, and report values that expire.
+    /// Release 0.2.0: a listing can show folders, cover a range of keys or run in reverse. Replicas report values that
+    /// expire.
     pub const SELECTIONS: Self = Self(7);
     /// Release 0.2.0: tokens can have the scope `backup`.
     pub const BACKUP_SCOPE: Self = Self(7);
-    /// Release 0.2.0: the storage engine keeps large values apart from their keys.
+    /// Release 0.2.0: the storage engine keeps large values in other files than their keys.
     pub const VALUE_TABLES: Self = Self(7);
 
-    /// Release 0.3.0: the formats that keep retried writes, TTLs and documents exact.
+    /// Release 0.3.0: rows have receipts, by which a retry is recognised. TTLs and documents get formats that merge
+    /// concurrent writes exactly.
     pub const EXACT_WRITES: Self = Self(8);
-    /// Release 0.3.0: registers accept increments with bounds, and JSON Patches.
+    /// Release 0.3.0: a linearizable key accepts JSON Patches, and increments with a `min` or `max`.
     pub const GUARDED_EDITS: Self = Self(8);
-    /// Release 0.3.0: a topology remembers the members that have gone.
+    /// Release 0.3.0: the topology remembers the nodes that are no longer members.
     pub const FORMER_MEMBERS: Self = Self(8);
     /// Release 0.3.0: a node that starts asks the members for the time.
     pub const CONFIRMED_TIME: Self = Self(8);
     /// Release 0.3.0: the catalogue remembers the tokens that were revoked or replaced.
     pub const ENDED_TOKENS: Self = Self(8);
-    /// Release 0.3.0: members have regions, and a topology has their replica slots.
+    /// Release 0.3.0: members can be in regions, and the topology assigns replica slots to the regions.
     pub const REGIONS: Self = Self(8);
 
-    /// Release 0.4.0: the entries of an array in an index name their neighbours, and expired documents have no entries.
+    /// Release 0.4.0: if an array gives a key several index entries, each names the previous and the next, so that a
+    /// query can return the key once. Expired documents have no index entries.
     pub const LEAN_INDEXES: Self = Self(9);
-    /// Release 0.4.0: an index can have options, and begin with the group of a key.
+    /// Release 0.4.0: a secondary index can have options, and can be ordered by the key's group first.
     pub const INDEX_OPTIONS: Self = Self(9);
-    /// Release 0.4.0: replacements and backups continue while a region is unreachable.
+    /// Release 0.4.0: members can be replaced, and backups taken, while a region is unreachable.
     pub const ABSENT_REGIONS: Self = Self(9);
-    /// Release 0.4.0: a topology remembers the recoveries that gave up a majority of a partition's replicas.
+    /// Release 0.4.0: the topology remembers when a recovery from lost members gave up a majority of a partition's
+    /// replicas.
     pub const LOSSES: Self = Self(9);
-    /// Release 0.4.0: a row that moves keeps its position in the change feed.
+    /// Release 0.4.0: a row that moves to another node keeps its position in the change feed.
     pub const ORIGINS: Self = Self(9);
-    /// Release 0.4.0: a watch can resume between two changes with the same stamp, and from the field `resume` of an
-    /// event.
+    /// Release 0.4.0: a watch can resume between two changes that were stored at the same time, and from the field
+    /// `resume` of an event.
     pub const EXACT_PLACES: Self = Self(9);
     /// Release 0.4.0: hashes that decide whether a write changes anything have 64 bits.
     pub const LONG_HASHES: Self = Self(9);
-    /// Release 0.4.0: receipts name the positions of lines in their batch, and one write can store several versions.
+    /// Release 0.4.0: a receipt records which operation of a batch it is for, and one write can store several versions.
     pub const EXACT_BATCHES: Self = Self(9);
-    /// Release 0.4.0: a store notes on disk up to when it has removed receipts with their rows.
+    /// Release 0.4.0: a store records on disk how recent the receipts in its reaped rows were, so that it knows which
+    /// retries it can no longer recognise.
     pub const REMOVED_RECEIPTS: Self = Self(9);
-    /// Release 0.4.0: replicas confirm a version of a register without getting it again, and show how quick their
-    /// disks are. A forwarded request on a register says when it began.
+    /// Release 0.4.0: a leader can have replicas confirm a register's version without sending it again. A node can ask
+    /// a peer to sync its disk, to time it. A forwarded request on a register says when it began.
     pub const CONFIRMATIONS: Self = Self(9);
     /// Release 0.4.0: a JSON Patch can compute numbers, a condition can test fields, and a renewal can remove a TTL.
     pub const RICH_UPDATES: Self = Self(9);
@@ -86,9 +93,10 @@ impl ClusterVersion {
     /// Release 0.4.0: buckets can have [groups](crate::KeyGroup). Earlier releases treat their rows as damaged.
     pub const GROUPS: Self = Self(9);
 
-    /// Release 0.5.0: a leader can ask replicas with full disks to store a version in their reserve.
+    /// Release 0.5.0: a register's leader can ask replicas with full disks to use the last of their space, to complete
+    /// an unfinished write.
     pub const RESERVE_WRITES: Self = Self(10);
-    /// Release 0.5.0: a node that keeps stalling is asked to step down.
+    /// Release 0.5.0: a node that keeps falling silent is asked to let other replicas coordinate writes and lead keys.
     pub const STEPPING_DOWN: Self = Self(10);
     /// Release 0.5.0: every member accepts the ETag of a missing key in a condition.
     pub const ABSENT_ETAGS: Self = Self(10);
@@ -100,50 +108,55 @@ impl ClusterVersion {
     pub const SINGLE_KEY_TOKENS: Self = Self(10);
     /// Release 0.5.0: members tell each other on which machine they run.
     pub const MACHINES: Self = Self(10);
-    /// Release 0.5.0: the response to a write says whether it is replayed.
+    /// Release 0.5.0: the response to a write says whether the request was a retry that had already been applied.
     pub const REPLAYED_ANSWERS: Self = Self(10);
-    /// Release 0.5.0: a merge can name the row on which its write was built.
+    /// Release 0.5.0: a write that is sent to a replica can carry the digest of the coordinator's earlier row. A
+    /// replica with the same row does not need to decode the receipts.
     pub const MERGE_BASES: Self = Self(10);
-    /// Release 0.5.0: the event history has deletes of many keys.
+    /// Release 0.5.0: the event history records requests that delete many keys.
     pub const DELETE_EVENTS: Self = Self(10);
-    /// Release 0.5.0: a transaction that writes validates its checks by reading, and any of its written keys can
-    /// recognise a retry.
+    /// Release 0.5.0: a transaction that writes does not lock the keys that it only checks, but reads them again before
+    /// it commits. Any of its written keys can recognise a retry.
     pub const OPTIMISTIC_CHECKS: Self = Self(10);
-    /// Release 0.5.0: a version can be marked as written by a conditional restore.
+    /// Release 0.5.0: a version can record that a conditional restore wrote it, so that it loses against a concurrent
+    /// write.
     pub const RESTORED_VERSIONS: Self = Self(10);
     /// Release 0.5.0: members tell each other whether the last backup is consistent.
     pub const BACKUP_CONSISTENCY: Self = Self(10);
 
     // The constants with the number 11 belong to release 0.6.0.
-    /// Members report their problems as values instead of sentences.
+    /// Members report their health problems to each other as structured values instead of sentences.
     pub const PROBLEMS: Self = Self(11);
-    /// A member that is asked for its copy of a key sends only the size of one that is too large.
+    /// A member that is asked to show its copy of a key sends only the size if the copy is too large.
     pub const BOUNDED_COPIES: Self = Self(11);
     /// A forwarded write says whether it belongs to a restore, which may exceed a node's limit on the size of siblings.
     pub const RESTORED_SIBLINGS: Self = Self(11);
     /// Members check whether packets of full size reach each other.
     pub const FULL_PACKETS: Self = Self(11);
-    /// A batch of forwarded writes can be answered in parts.
+    /// The response to a batch of forwarded writes can leave out those that are still running. Their results follow
+    /// later.
     pub const PARTIAL_ANSWERS: Self = Self(11);
-    /// Batches and their responses say whether the disk of their sender is stuck.
+    /// Messages between nodes say whether the sender's disk is *stuck*, that is, gets no write done in time.
     pub const STUCK_DISKS: Self = Self(11);
-    /// The page of a query names the keys that have left its part of the index.
+    /// A page of an index query also names the keys that writes have moved out of its part of the index.
     pub const DEPARTURES: Self = Self(11);
-    /// A receipt says whether its fallback may have forgotten an earlier attempt of the request.
+    /// A receipt that a fallback writes says whether that node may have forgotten an earlier attempt of the request.
     pub const FALLBACK_RECEIPTS: Self = Self(11);
     /// The leader of a register can refuse an increment that would remove the TTL.
     pub const TTL_GUARDS: Self = Self(11);
-    /// Replicas that evaluate conditions on the same key wait for each other.
+    /// If two replicas evaluate conditional writes of the same key at once, one waits for the other.
     pub const EVALUATORS: Self = Self(11);
-    /// A node that has merged the rows of a repair says how many of them were new.
+    /// A node that gets rows from anti-entropy replies how many of them were new to it.
     pub const CHANGED_ROWS: Self = Self(11);
     /// A bucket with data can be converted to another kind.
     pub const CONVERSIONS: Self = Self(11);
-    /// The reference to a large value has the head of its row.
+    /// Beside the key of a large row, the engine stores the object without its values, so that some requests need not
+    /// read them.
     pub const ROW_HEADS: Self = Self(11);
-    /// The topology and the defaults say whether the cluster gives the results of release 0.4.0.
+    /// The topology and the bucket defaults record whether requests still behave as in release 0.4.0, for programs that
+    /// rely on that.
     pub const COMPATIBILITY: Self = Self(11);
-    /// The rejection of a retry says whether it holds for all attempts of the write.
+    /// A node that rejects a retry says whether the rejection also holds for the earlier attempts of the write.
     pub const FINAL_REJECTIONS: Self = Self(11);
 
     /// The lowest version in which this release works. A cluster rises from any version to the highest in one step.

@@ -20,18 +20,22 @@ use crate::answer::Outcome;
 use crate::quorum::Decision;
 
 impl Register {
-    /// Whether the request ends with `LowDisk`, now that this node's store has refused it for lack of space.
+    /// Whether the request ends with `LowDisk`, now that this node has tried to lead it and its own store has refused
+    /// it for lack of space. If not, a client's request is forwarded to another replica, which leads instead.
     pub(super) fn reports_full_disk(&self) -> bool {
-        // `LowDisk` would say that nothing was written (L4).
+        // The outcome is unknown if an earlier attempt, here or at another leader, may have stored the write. `LowDisk`
+        // would wrongly tell the client that nothing was written (L4).
         if self.outcome == Outcome::Unknown {
             return false;
         }
 
+        // Another node has forwarded the request, and it is not forwarded again.
         if !self.is_from_client() {
             return true;
         }
 
-        // A client's request first goes to the other replicas, if they can make a majority without this node.
+        // A client's request ends here if no replica is left to forward it to, or if the other replicas cannot make a
+        // majority without this node.
         self.forwarder.candidates.is_empty() || !self.plan.others_suffice(&self.plan.scope.view)
     }
 

@@ -13,8 +13,10 @@
 //!
 //! An intent's `Lock` holds its *serial*, which tells it from all other intents of the key, and its `Role`: an
 //! undecided primary, a committed primary with the list of its secondaries, or a secondary with the id of its primary.
-//! A transaction's *rank* is its attempt number. One with many keys can have *precedence*, and then aborts undecided
-//! transactions of a lower rank without waiting (N13). A `manner` is an `AbortPolicy`.
+//!
+//! Each attempt of a transaction has a unique number, `attempt`, which also serves as its *rank*. It is not a count: it
+//! is higher for a transaction that was aborted before, and otherwise for one with more keys. A transaction with many
+//! keys can have *precedence*, and then aborts undecided transactions of a lower rank without waiting (N13).
 
 use std::time::Duration;
 
@@ -102,9 +104,10 @@ impl Obstacles {
             return ReadRule::Ignore;
         }
 
-        // The transaction has unlocked checks, so it takes effect when it validates them (N12). Since then, another
-        // client may have changed a checked key. That client comes after the transaction, and must not see the old
-        // value.
+        // `blocks_reads` is set if the transaction also checks conditions on keys that it does not lock. It takes
+        // effect at the moment when it reads those keys to validate them, which is before its commit (N12). Another
+        // client may have changed a checked key since. That client comes after the transaction, so it must not see the
+        // old value here, even though the primary is still undecided.
         let ignores_checks = mutant("reads pass validated checks");
         if intent.blocks_reads && !ignores_checks {
             return ReadRule::Wait;
@@ -127,7 +130,7 @@ pub enum AbortPolicy {
     AbortingBelow {
         /// A primary that was laid before this time is overdue. In µs since 1970.
         laid_us: u64,
-        /// The lowest [attempt number](Intent::attempt) that is spared.
+        /// The lowest rank that is spared. 0 spares all.
         attempt: u64,
     },
     /// Abort it.
@@ -153,6 +156,7 @@ pub enum Progress {
 pub struct Resolution {
     /// The intent that was met.
     id: IntentId,
+    /// Whether to abort the primary if it is undecided.
     manner: AbortPolicy,
     phase: ResolutionPhase,
     has_aborted: bool,
@@ -174,7 +178,7 @@ enum ResolutionPhase {
 }
 
 impl Resolution {
-    /// Begins to resolve the intent that was met at this key.
+    /// Begins to resolve the intent that was met at this key. `manner` says whether to abort an undecided primary.
     pub fn start(key: &Key, lock: &Lock, manner: AbortPolicy) -> (Self, Progress) {
         let id = IntentId { key: key.clone(), serial: lock.serial };
         let mut resolution = Self { id, manner, phase: ResolutionPhase::Finishing, has_aborted: false };
@@ -292,8 +296,9 @@ impl Resolution {
             }
         }
 
-        // If the primary is gone because it was released, the secondary had been applied before (N5). The removal then
-        // does nothing.
+        // The primary is gone, or does not list this intent. If it was aborted, the intent must go too. A committed
+        // primary also disappears in the end, but only after all its secondaries were applied (N5). In that case this
+        // intent is already gone, and the removal does nothing.
         act_on(&self.id, Action::Remove)
     }
 
@@ -329,7 +334,7 @@ fn act_on(id: &IntentId, action: Action) -> Progress {
 #[derive(Clone, Debug)]
 pub struct Waiter {
     patience: Duration,
-    /// See [`Call::precedence`].
+    /// The rank of the request's own transaction, if that has precedence.
     precedence: Option<u64>,
     /// The primary of the last intent that was met, and when its transaction was first met.
     watched: Option<(IntentId, Now)>,
@@ -374,7 +379,7 @@ impl Waiter {
         self.precedence.is_some() || now.saturating_sub(began) >= self.patience / Self::LATE_DIVISOR
     }
 
-    /// The manner that aborts a primary which is older than the patience, or over which the request has precedence.
+    /// The policy that aborts a primary which is older than the patience, or over which the request has precedence.
     /// `wall_us` is the time in µs since 1970.
     pub fn by_age(&self, wall_us: u64) -> AbortPolicy {
         if mutant("waits anew for each intent") {

@@ -1,31 +1,20 @@
 //! Every threshold of the health monitor, with its reason. `docs/reference/timing.md` has those that an operator
 //! notices.
 //!
-//! The comments use these terms:
-//!
-//! - The *failover delay* is how long a request waits for a silent peer before it turns to another.
-//! - A peer has *stalled* if it is silent for that long while others answer. It is *sluggish* if it does answer, but
-//!   keeps taking far longer than the others.
-//! - A node's *pace* is the time that it takes for some work at present. The *usual p95* is the median, over the peers
-//!   in this data centre, of the 95th percentile of their response times.
-//! - A *witness* is a peer with which a slow node is compared. It is measured with a *probe*, a small request.
-//! - A node *steps down* by letting other replicas coordinate writes and lead keys. It is *stuck* if it gets no write
-//!   done in time.
-//! - A path to a peer is *narrow* if it loses large packets but delivers small ones, and *open* if it delivers both. It
-//!   is tested with *echoes*, which the peer sends back unchanged.
-//!
-//! A *pause* is a time in which this process did not run. A *batch* is a set of requests that travel to a peer
-//! together. A peer is *near* if it is in this data centre, and *far* otherwise. A *finding* is a problem that the
-//! status shows.
+//! The monitor judges this node's disk and process, its peers, and the network paths to them. A node that cannot write
+//! in time *steps down*: it lets other replicas coordinate writes and lead keys. Each section below explains its own
+//! terms.
 
 use std::time::Duration;
 
 /// The limits that follow from the settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The shortest failover delay. A healthy process on a busy machine can be silent for nearly this long.
+    /// The shortest *failover delay*, the time for which a request waits for a silent peer before it turns to another.
+    /// A healthy process on a busy machine can be silent for nearly this long.
     pub(super) failover_delay_min: Duration,
-    /// A sync or a pause counts as long from this duration on. The operator is not told of shorter ones.
+    /// A disk sync, or a pause in which this process did not run, counts as long from this duration on. The operator is
+    /// not told of shorter ones.
     pub(super) long_delay: Duration,
 }
 
@@ -42,7 +31,8 @@ impl Limits {
         self.failover_delay_min / 2
     }
 
-    /// The write time from which a peer can be sluggish. Below it, it does not matter how quick the others are.
+    /// The write time from which a peer can count as *sluggish*, that is, far slower than the others. Below it, it does
+    /// not matter how quick the others are.
     pub(super) fn noticeable_write(self) -> Duration {
         self.failover_delay_min * 3 / 4
     }
@@ -55,12 +45,12 @@ impl Limits {
 pub const TICK: Duration = Duration::from_millis(50);
 /// The time between two checks while requests wait for the verdict.
 pub const ALERT_INTERVAL: Duration = Duration::from_millis(10);
-/// The deadline of a probe.
+/// The deadline of a *probe*, a small request that measures a peer.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The number of peers that are asked to be witnesses.
+/// The number of peers that are probed as *witnesses*: a node that seems slow is compared with them.
 pub(super) const WITNESSES: usize = 3;
 
-// Pauses of this process
+// Pauses: times in which this process did not run
 
 /// A shorter pause is normal on a busy machine, and is not added to the total of pauses.
 pub(super) const PAUSE_MIN: Duration = Duration::from_millis(35);
@@ -72,10 +62,14 @@ pub(super) const TRANSIT_SECONDS: usize = 10;
 
 /// A disk becomes slow when a sync takes this many times as long as at the witnesses. Equal disks vary a lot.
 pub(super) const SLOW_FACTOR: u32 = 16;
-/// A slow disk counts as slow until it is within this factor, so that leadership does not move back and forth.
+/// The lower factor, which replaces `SLOW_FACTOR` in two cases:
+///
+/// - The disk is already slow. It stays so until it is within this factor, so that leadership does not move back and
+///   forth.
+/// - Its syncs take at least `STUCK_AFTER`. It then becomes slow at this factor.
 pub(super) const STILL_SLOW_FACTOR: u32 = 2;
-/// With syncs this long, a request with several steps would time out. So [`STILL_SLOW_FACTOR`] is enough to make the
-/// disk slow, and its node is then stuck: it steps down even in favour of a peer that is slow itself.
+/// With syncs this long, a request with several steps would time out. If such a disk is also slow compared with the
+/// witnesses, its node is *stuck*: it steps down even in favour of a peer that is slow itself.
 pub(super) const STUCK_AFTER: Duration = Duration::from_secs(1);
 /// For how long a witness's sync time is used before it is measured again.
 pub(super) const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
@@ -85,8 +79,8 @@ pub(super) const WRITE_LATE_AFTER: Duration = Duration::from_millis(100);
 
 // This disk and this process, by absolute limits
 
-/// The number of intervals, of about a second each, that are evaluated. A finding outlasts its cause by at most that
-/// long.
+/// The number of intervals, of about a second each, that are evaluated. So the status shows a problem for at most that
+/// long after its cause has gone.
 pub(super) const INTERVALS_MAX: usize = 10;
 /// A sync or a pause of this length is long enough for clients to notice.
 const LONG_DELAY_MIN: Duration = Duration::from_millis(100);
@@ -94,21 +88,26 @@ const LONG_DELAY_MIN: Duration = Duration::from_millis(100);
 pub(super) const SLOW_TOTAL: Duration = Duration::from_secs(1);
 /// A disk hangs if one call takes this long.
 pub(super) const HUNG_AFTER: Duration = Duration::from_secs(5);
-/// A process keeps stalling if it has long pauses in this many intervals. A single pause, however long, does not
-/// count, because it is over.
+/// This process is reported for its pauses if it has long ones in this many intervals. A single pause, however long,
+/// does not count, because it is over. (`STALLED` here refers to these pauses, not to a silent peer.)
 pub(super) const STALLED_INTERVALS_MIN: usize = 3;
 /// The pauses must also take this share of the time.
 pub(super) const STALLED_SHARE_MIN: f64 = 0.2;
 
 // Peers
+//
+// A peer has *stalled* if it is silent for the failover delay while others answer. It is *sluggish* if it does answer,
+// but keeps taking far longer than the others.
 
-/// The failover delay, in multiples of the usual p95.
+/// The failover delay, in multiples of the *usual p95*. That is the median, over the peers in this data centre, of the
+/// 95th percentile of their response times.
 pub(super) const DELAY_P95S: u32 = 3;
 /// The longest failover delay, in multiples of the shortest failover delay.
 pub(super) const DELAY_GROWTH_MAX: u32 = 8;
-/// A silent peer is probed once a batch has waited for this many times the usual p95 of its kind.
+/// A silent peer is probed once a batch of requests to it has waited for this many times the usual p95 of its kind.
 pub(super) const LATE_P95S: u32 = 2;
-/// A peer has stalled only if it is silent for this many times the pace of the other nodes.
+/// A peer has stalled only if it is silent for this many times the *pace* of the other nodes: the time that they
+/// currently take for their work.
 pub(super) const SILENCE_PACES: u32 = 3;
 /// A peer is sluggish if its writes keep taking this many times as long as those of every other peer.
 pub(super) const SLUGGISH_FACTOR: u32 = 6;
@@ -125,11 +124,14 @@ pub(super) const STEP_DOWN: Duration = Duration::from_secs(3);
 pub(super) const STEP_DOWN_RENEWAL: Duration = Duration::from_millis(750);
 
 // Paths
+//
+// A path to a peer is *narrow* if it loses large packets but delivers small ones, and *open* if it delivers both. It is
+// tested with *echoes*, messages that the peer sends back unchanged.
 
-/// The size of a large echo to a near peer. It fills a jumbo frame of 9,000 bytes.
+/// The size of a large echo to a peer in this data centre. It fills a jumbo frame of 9,000 bytes.
 pub(super) const NEAR_ECHO_BYTES: usize = 9_000;
-/// The size of a large echo to a far peer. Links between data centres rarely have jumbo frames, and their traffic costs
-/// money.
+/// The size of a large echo to a *far* peer, one in another data centre. Links between data centres rarely have jumbo
+/// frames, and their traffic costs money.
 pub(super) const FAR_ECHO_BYTES: usize = 1_500;
 /// A node tests one path in this time, whatever the size of the cluster. A path to a suspect peer is tested as often.
 pub(super) const PATH_TEST_INTERVAL: Duration = Duration::from_secs(5);

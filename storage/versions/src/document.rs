@@ -18,37 +18,17 @@
 //! - **D4** A document has one TTL. Expiry only hides it, and a key that is made anew inherits nothing.
 //! - **D5** If a PUT changes an object that another write removes, the object is whole or gone.
 //!
-//! # Words
+//! An entry that contributes to the JSON is a *field*. Two other kinds matter in this file:
 //!
-//! The document code uses these words in addition to those in `docs/reference/glossary.md`. In its examples, Ann and
-//! Bob are clients.
+//! - A *head* stands for a write and all that it builds on, and says when the document expires. Concurrent writes leave
+//!   one head each.
+//! - A *mark* only records what a write has done, such as removing an object. A *TTL mark* keeps a TTL in force, until
+//!   a write sets another TTL or deletes the document.
 //!
-//! | word | meaning | file |
-//! |---|---|---|
-//! | **entry** | A part of one write: a path, a kind, a dot and data. It never changes. | `entries.rs` |
-//! | **field** | An entry that contributes to the JSON: an object, a value or a tally. | `entries.rs` |
-//! | **mark** | An entry that only records what a write has done, such as the removal of an object. | `entries.rs` |
-//! | **node**, **leaf** | What readers get at one path. A leaf is a value or an empty object. | `shown.rs` |
-//! | **conflict** | Of the concurrent values at one path, readers get one. The others are conflicts. | `shown.rs` |
-//! | **author** | The storage instance that carries out a write. | `author.rs` |
-//! | **footing** | What the author can rely on in the other replicas: their cluster version, and what they have seen. | `author.rs` |
-//! | **exact** | Written in the form of cluster version 8 or later, in which an ambiguous write is refused. | `author.rs` |
-//! | **draft** | A document while a write changes it. | `draft.rs` |
-//! | **behind** | The author lacks writes that the client has seen. | `draft.rs` |
-//! | **seen fields** | Hashes of the values that a client has read, and the totals of the counters. They are part of its context token. | `seen_fields.rs` |
-//! | **intact** | A stored field that the client has seen, and that no write has changed since. | `draft/save.rs` |
-//! | **save** | A PUT with a context. It is **partial** if it leaves some values unchanged, and so writes only the others. | `draft/save.rs` |
-//! | **torn** | An object of which a removal would leave only a **fragment**: what a concurrent partial PUT has written. | `merge.rs` |
-//! | **head** | The entry that stands for a write and all that it builds on. Concurrent writes leave one head each. | `head.rs` |
-//! | **life** | The writes from the creation of a document to its expiry. Readers get only the last life; the others have **ended**. | `life.rs` |
-//! | **span** | When a life began and when it expires, according to one head. | `head.rs` |
-//! | **lineage** | The part of a head that names the writes of its life. Heads from before cluster version 8 have none. | `head.rs` |
-//! | **TTL mark** | The entry that keeps a TTL in force. A write that sets another TTL, or deletes the document, removes it. | `entries.rs` |
-//! | **orphan** | A head whose TTL mark a concurrent write has removed. It counts as having created the document. | `head.rs` |
-//! | **trace** | The part of a receipt that says how much its attempt has written. | `duplicates.rs` |
-//! | **run** | The increments that one storage instance has added to one tally. | `counter.rs` |
+//! A key can expire and be written again. The writes from one creation to the next expiry are a *life*. Readers get
+//! only the last life, and the earlier ones have *ended*.
 //!
-//! The top of `counter.rs` defines the other parts of a counter: *tally*, *taken*, *void* and *carry*.
+//! The submodules define their own further terms. In their examples, Ann and Bob are clients.
 
 mod author;
 mod counter;
@@ -278,8 +258,9 @@ impl Object {
         Conflicts::of(&shown::nodes(&self.entries().to_vec()))
     }
 
-    /// Encodes what a client that reads this document has seen of its fields. The client sends that back with its
-    /// context `seen`, so that its PUT writes only what it has changed (D3). Empty for a plain value.
+    /// Encodes the *seen fields* for a client that reads this document: hashes of its values, and the totals of its
+    /// counters. The client sends them back with its context `seen`, so that its PUT writes only what it has changed
+    /// (D3). Empty for a plain value.
     pub fn seen_fields(&self, seen: &CausalContext) -> Vec<u8> {
         self.seen_fields_at(ClusterVersion::HIGHEST, seen)
     }
@@ -374,8 +355,9 @@ impl Object {
 
         let mut context = life.writes_in(&self.context);
 
-        // The context also covers the removals since the last expiry. Otherwise a PUT with this context would conclude
-        // that they happened after its client's read.
+        // The context must also cover the marks of objects that were removed in this life (`has_outlived` is true for
+        // the writes of earlier lives). If a mark were missing, a PUT with this context would conclude that the object
+        // was removed after its client's read.
         let removals =
             entries.iter().filter(|entry| entry.kind == Kind::ObjectRemoved && !life.has_outlived(entry.dot));
         let head_dots = life.heads.iter().map(|head| head.dot);
@@ -387,7 +369,8 @@ impl Object {
         Some(context)
     }
 
-    /// Whether any replica has written the document in the form of cluster version 8.
+    /// Whether any head has a *lineage*, the list of the writes of its life. That shows that some replica has written
+    /// the document in the form of cluster version 8.
     pub(crate) fn has_lineage(&self) -> bool {
         let life = Life::of(self.as_document().entries.iter());
         life.all_heads().any(|head| head.lineage.is_some())
@@ -404,10 +387,15 @@ impl Object {
         self.entries_with_derived(UNWRITTEN)
     }
 
-    /// The stored entries, plus two kinds of corrections to counters that are derived instead of stored:
+    /// The stored entries, plus the corrections to counters that are derived instead of stored.
     ///
-    /// - the increments that have expired with an earlier life (`counter/endings.rs`);
-    /// - the increments that the receipts show to be duplicates (`counter/voids.rs`). These entries get `dot`.
+    /// A counter has one *tally* for each storage instance: the sum of the increments that it has made. Two kinds of
+    /// increments in a tally must not count, and each gets an entry that subtracts them:
+    ///
+    /// - Those that have expired with an earlier life. A write that shortens the TTL notes each tally's total in an
+    ///   entry of `Kind::Ending`. Once that life has expired, this total is *taken* from the tally.
+    /// - Those that the receipts show to be duplicates, because two instances have carried out the same request. The
+    ///   increment is then *void* in one of the tallies. These entries get `dot`.
     fn entries_with_derived(&self, dot: Dot) -> Cow<'_, Entries> {
         let stored = &self.as_document().entries;
         let may_imply_more = |entry: Entry<'_>| match entry.kind {

@@ -1,4 +1,6 @@
-//! Decides whether a peer's disk is so slow that several batches of writes should be in flight.
+//! Estimates how long a batch of writes takes because a peer's disk is slow. The result is zero if the disk is not
+//! slow. The caller treats this time like the round trip to a distant peer: if it is long, it opens further
+//! connections, so that several batches are in flight.
 //!
 //! With one batch in flight, a write waits for the batch before it, then for the sync in progress, and then for its own
 //! sync. That takes about three syncs. Sent at once, it would wait for the rest of one sync and for its own: one and a
@@ -84,7 +86,9 @@ impl SlowWrites {
         // A batch waits for the sync in progress, and then for its own.
         let mut time = if sync_time >= SLOW_SYNC { 2 * sync_time } else { Duration::ZERO };
 
-        // The pace outlasts a single quick batch, so the connections are not closed and opened again all the time.
+        // A very slow batch switches the estimate to `pace`, the time of the slowest recent batches. The second
+        // condition keeps it there until the pace itself has dropped. Otherwise one quick batch would reset the
+        // estimate, and the further connections would be closed and opened again all the time.
         if took >= VERY_SLOW || self.time() >= VERY_SLOW {
             let pace = pace();
             if pace >= VERY_SLOW {

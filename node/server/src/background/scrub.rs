@@ -43,6 +43,7 @@ enum Phase {
 pub struct Scrubber {
     store: Arc<Store>,
     clock: Clock,
+    /// Delays background work while it would slow clients down.
     pace: Arc<Pace>,
     machine: Mutex<Scrub>,
     /// Wakes the loop when an operator requests a pass.

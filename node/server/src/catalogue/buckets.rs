@@ -49,7 +49,8 @@ pub struct Buckets {
     limited: ArcSwap<HashMap<String, LimitedBucket>>,
     /// The topology in force. It has the N of the buckets that were resized.
     topology: ArcSwapOption<Topology>,
-    /// A hash of the N of all buckets. See [`replication`](Self::replication).
+    /// A hash of the factors. Anti-entropy compares it between nodes, to check that they agree on the N of every
+    /// bucket, and so on where keys belong.
     factors_hash: AtomicU64,
     /// Wakes the worker that builds indexes.
     indexes_changed: Notify,
@@ -234,16 +235,20 @@ impl Buckets {
         self.put_in_force(buckets, entries.are_decided(), store);
     }
 
-    /// Puts these properties into force. The store learns of them first, and requests last.
+    /// Puts these properties into force. The store learns of them first, and requests last, so that no request runs
+    /// under properties that the store does not know yet.
     ///
     /// `are_decided` is true if they come from the catalogue, and false if they come from the gossiped registry.
     fn put_in_force(&self, buckets: BucketMap, are_decided: bool, store: &Store) {
-        // A release that uses the registry includes every bucket in its hash of the factors. To get the same hash, this
-        // node counts all buckets as unusual until there is a catalogue.
+        // The factors, and so `factors_hash`, are computed from the unusual buckets. But a release that uses the
+        // registry hashes every bucket. The hashes must be equal on all nodes, so all buckets count as unusual until
+        // there is a catalogue.
         let unusual = buckets.iter().filter(|(_, bucket)| !are_decided || is_unusual(bucket));
         let unusual: BucketMap = unusual.map(|(name, bucket)| (name.clone(), bucket.clone())).collect();
 
-        // The hash changes first, so that what the replicas agreed on under the old factors is refused from here on.
+        // The hash changes before the store gets the new factors (`follow_replication`). Replicas agree on a stable
+        // context for one value of the hash, since a bucket with another N has other replicas. From here on, this node
+        // refuses a context that was agreed under the old factors.
         let factors = self.factors_with(&unusual);
         self.hash_factors(&factors);
         follow_replication(store, &factors);
@@ -336,8 +341,9 @@ fn is_lost_member(topology: &Topology, node: NodeId) -> bool {
     topology.member(node).is_some_and(|member| member.role == Role::Lost)
 }
 
-/// Whether a bucket matters to more than its own requests: it began with an N of its own, as every linearizable bucket
-/// does, or it is fenced, or it is marked for a resize.
+/// Whether the node must keep track of a bucket even when no request names it, to compute the factors or to list the
+/// fences. That is so if it began with an N of its own, as every linearizable bucket does, if it is fenced, or if it is
+/// marked for a resize.
 fn is_unusual(bucket: &Bucket) -> bool {
     // `first_default` is set if the bucket began with the default N, and `resized_from` once its `n` has changed while
     // it held data.
@@ -371,7 +377,10 @@ fn rule_of(bucket: &Bucket) -> BucketRule {
         feed_start: state.feed_start.unwrap_or_default(),
         conversion,
         converted_us: state.converted_us.unwrap_or(0),
+        // When a conversion to a higher N closed the bucket. The added replicas have no receipts from before then.
         widened_us: state.widened_us.unwrap_or(0),
+        // The lowest round for the bucket's leaders. It is above all rounds from before a conversion, so that ETags do
+        // not go back.
         first_round: state.first_round.unwrap_or_default(),
     }
 }

@@ -1,4 +1,5 @@
-//! The second state of the membership task, in which this node belongs to a cluster.
+//! The membership task of a node that belongs to a cluster. (Until the node has formed or joined one, the task runs
+//! `forming.rs` instead.)
 //!
 //! [`Member::on_event`] is the entry point for everything that happens: timer ticks, requests and responses of other
 //! nodes, and calls from the rest of this node. It passes each event to the state machine that it concerns. This file
@@ -91,6 +92,7 @@ impl Member {
             MembershipEvent::BootstrapWritten(_) => unreachable!("the bootstrap takes its own events"),
             MembershipEvent::Message { from, message, reply } => self.on_request(from, message, reply),
             MembershipEvent::Reply { from, request, message } => self.on_response(from, &request, message),
+            // A client wants to change bucket properties or access tokens.
             MembershipEvent::Edit(edit) => self.edit(edit),
             MembershipEvent::ForMember(continuation) => continuation(self),
             MembershipEvent::Disk { used_bytes, available_bytes } => {
@@ -113,7 +115,8 @@ impl Member {
 
         let respond = move |_: &mut Self, response: Message| drop(reply.send(response));
         let response = match message {
-            // These three respond by themselves, because a vote or a pledge has to be stored first.
+            // These three respond by themselves, because what they promise has to be on disk first: a vote or, before
+            // an upgrade, a pledge to run only releases that support the new cluster version.
             Message::Decision(request) => return self.answer_decision(*request, respond),
             Message::AskVersion(request) => return self.answer_version(request, respond),
             Message::Catalogue(request) => {
@@ -123,6 +126,7 @@ impl Member {
             }
 
             Message::AskTime(_) => self.answer_time(),
+            // `highest` is the highest cluster version that the joining node supports.
             Message::Join(info, highest) => self.answer_join(from, *info, highest),
             Message::Report(report) => {
                 self.chain.reports.take(from, *report, now);
@@ -330,6 +334,8 @@ impl Member {
             None => !self.serving,
         };
 
+        // `may_have_forked` is true if this node has voted before it found out that its disk is an old copy, such as a
+        // restored snapshot. Other members may then have a different topology under the same epoch.
         is_view_current
             && published.may_have_forked == self.chain.may_have_forked()
             && published.out_of_reach.len() == self.out_of_reach().count()
@@ -380,7 +386,10 @@ impl Member {
             out_of_reach: Arc::new(self.out_of_reach().collect()),
             waiting_for: self.task.bootstrap.waiting_for(),
             installed: self.chain.installation.installed,
+            // A node is *given up* if the cluster has removed it and carries on without its data. It must not pass its
+            // rows on, because their keys may have been deleted since.
             is_given_up: self.is_given_up(),
+            // The same goes for its hints, unless it was leaving: they can be the only copies of acknowledged writes.
             are_hints_given_up: self.are_hints_given_up(),
             lacks_votes: lacks_topology_votes || lacks_catalogue_votes,
             may_have_forked: self.chain.may_have_forked(),

@@ -81,8 +81,10 @@ fn traced(request: &ReplicaRequest, trace: Option<&Trace>, reply: ReplyTo) -> Re
     })
 }
 
-/// How long a forwarded write waited for a connection at its sender. It is the difference between the remaining time
-/// that was stated when the write was built, and the time that was `remaining` when it was actually sent.
+/// How long a forwarded write waited for a connection at its sender.
+///
+/// The sender states the time until the deadline twice: in `remaining_ms` when it builds the write, and in `remaining`
+/// when it actually sends it. If these are 5,000 ms and 4,600 ms, the write has waited for 400 ms.
 ///
 /// That wait must count towards the write's age:
 ///
@@ -123,6 +125,8 @@ fn serve(
     let Arrival { planned, trace, .. } = arrival;
 
     match request {
+        // `base` is the digest of the coordinator's row before the write. If this node has the same row, it does not
+        // need to decode the receipts.
         ReplicaRequest::Merge { key, object, base, durability } => {
             merge(driver, key, object, base, durability, planned, reply);
         }
@@ -143,7 +147,8 @@ fn serve(
             let reply = driver.evaluators.on_read(key.token(), from, reply, driver.clock.now());
             read(driver, key, want, planned, reply);
         }
-        // Another evaluator of the key asks whether its conditional write may go ahead of those on this node.
+        // Another evaluator of the key asks whether its conditional write may go ahead of those on this node. Each such
+        // write has a number, its `ticket`, and the lower one goes first.
         ReplicaRequest::MayEvaluate { key, ticket } => {
             let is_permitted = driver.evaluators.permits(view.this(), key.token(), (ticket, from), driver.clock.now());
             reply(Ok(ReplicaReply::MayEvaluate(is_permitted)));
@@ -169,8 +174,10 @@ fn merge_delivered_hint(driver: &Arc<Driver>, view: &View, key: Key, object: Byt
         return reply(Ok(ReplicaReply::Refused(Refusal::NotReplica)));
     }
 
-    // A hint from a generation that has ended would be refused for ever. With `Epoch::ANY`, which the store never
-    // refuses, it is kept as a *late write* instead: one from before the bucket changed its mode.
+    // The store refuses an ordinary write if the bucket has changed its mode since the hint was made, or is being
+    // converted. The sender would then offer the hint for ever. `Epoch::ANY` makes the merge count as background work,
+    // which the store accepts. A value from before the change of mode is then set aside for the operator, as a *late
+    // write*.
     let is_generation_open = driver.local.store().buckets().is_open_for(&key, &object);
     let planned = if is_generation_open { planned } else { Epoch::ANY };
 
@@ -297,6 +304,8 @@ fn list(driver: Arc<Driver>, query: ListQuery, planned: Epoch, reply: ReplyTo) {
         };
 
         if let Some(view) = driver.view_after_move(&query, planned) {
+            // A listing has no single key, so ring position 0 is a placeholder. The coordinator ignores the replicas in
+            // this reply, and continues with its own newest view.
             let replicas = MovedReplicas::new(&view, Token(0), planned);
             return reply(Ok(ReplicaReply::Moved(Box::new(replicas))));
         }

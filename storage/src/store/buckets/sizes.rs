@@ -32,8 +32,8 @@ const ENTRY_BYTES: usize = 32;
 pub struct Footprint(usize);
 
 impl Footprint {
-    /// The row itself, and one index entry: its name for listings or, if it has no value, its entry among the *dead*
-    /// rows that wait to be reaped.
+    /// A bucket without secondary indexes or a change feed has two entries for each key. One is the row itself. The
+    /// other is in the list of names that listings read or, if the row has no value, in the list of rows to reap.
     pub const PLAIN: Self = Self(2);
 
     /// Each secondary index adds an entry, and a change feed adds two.
@@ -92,7 +92,9 @@ pub(in crate::store) struct SizeTable {
     /// Rises with each report. It begins at the time of the start, so a `since` from an earlier process is lower, and
     /// gets a whole report.
     stamp: AtomicU64,
-    /// The stamp when the set of buckets last changed. Locked while the set changes, and during a report.
+    /// The value of `stamp` when a bucket was last added to or removed from `tallies`, or got another footprint.
+    /// A node whose last report is older needs a whole one. The lock is also held during such a change and during a
+    /// report, so that they do not overlap.
     buckets_changed: Mutex<u64>,
     /// The buckets whose saved sizes are to be removed.
     dropped: Mutex<Vec<String>>,
@@ -194,9 +196,9 @@ impl BucketState {
         let before = bucket.footprint.bytes(key, before);
         let after = bucket.footprint.bytes(key, after);
 
-        // The lock is held until the tally has changed. If a count of this partition ended in between, its result would
-        // include the write, and the write would then be added a second time.
-        // `note_write` returns the lock of the background count if that is counting this partition.
+        // If the background count is going through this partition, `note_write` tells it of the write and returns its
+        // lock. Holding that lock keeps the count from ending before the next line has run. Otherwise the count would
+        // set the size to a total that includes this write, and `change_size` would add the write a second time.
         let _count_lock = self.sizes.counter.note_write(partition, key, before, after);
         self.sizes.change_size(clock, &bucket.tally, partition, |bytes| (bytes + after).saturating_sub(before));
     }

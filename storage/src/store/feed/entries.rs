@@ -1,21 +1,26 @@
 //! The layout of the change feed's rows in [`Keyspace::Names`]. docs/internals/formats.md has the byte tables.
 //!
+//! Each change has an *entry* under a *stamp*, the time at which this disk stored it, in µs since 1970. A stamp is
+//! big-endian in a row key, so each kind of entry is sorted by time.
+//!
+//! A key's row can also come from another replica, in one of two ways:
+//!
+//! - An *arrival* comes with the stamp that it had at its former replica, and keeps its position in the feed. It gets
+//!   an ordinary write entry under that stamp.
+//! - A *copy* comes without the time of its last change, so it gets a new stamp and an entry of its own kind. It also
+//!   leaves a *mark*, from which a reader learns which partitions have copies without going through all of them.
+//!
+//! `upkeep` is the background job that removes a key's earlier entries.
+//!
 //! The row keys of one bucket begin with the byte 2, the bucket's name and a zero byte. They continue like this:
 //!
 //! | rest of the row key | meaning |
 //! |---|---|
-//! | `w`, `e` or `c`, stamp, key | an *entry*: the key was written, expired or was copied |
-//! | `m`, stamp, partition | a *mark*: the partition has entries of copies shortly before the stamp |
+//! | `w`, `e` or `c`, stamp, key | an entry: the key was written, expired or was copied |
+//! | `m`, stamp, partition | a mark: the partition has entries of copies shortly before the stamp |
 //! | `lw` or `le`, key | the stamp of the key's latest write or expiry that `upkeep` has processed |
-//! | `a`, key | the stamp with which the key's row arrived from its former replica |
-//! | `r` | the bucket's [`Record`](super::ledger::Record) |
-//!
-//! A stamp is the time at which this disk stored the change, in µs since 1970. It is big-endian in a row key, so each
-//! kind of entry is sorted by time.
-//!
-//! An entry of a *copy* is for a row that came from another replica, without the time of its last change. `upkeep` is
-//! the background job that removes a key's earlier entries. A bucket's *record* says how far that job has come, and
-//! from which stamp on the entries are complete.
+//! | `a`, key | the stamp of the key's arrival, to pass on if the key moves again |
+//! | `r` | the bucket's *record*: how far `upkeep` has come, and from which stamp on the entries are complete |
 
 use bytes::Bytes;
 use rondo_ring::PartitionId;
@@ -46,8 +51,8 @@ const RECORD_TAG: u8 = b'r';
 pub(super) enum EntryKind {
     Write = b'w',
     Expiry = b'e',
-    /// A row came from another replica without its [`Origin`](super::Origin). Most such rows have not changed for a
-    /// long time, so readers skip them if they can.
+    /// A row came from another replica without the time of its last change. Most such rows have not changed for a long
+    /// time, so readers skip them if they can.
     Copy = b'c',
     /// Rows of a partition were copied shortly before this stamp.
     Mark = b'm',

@@ -1,4 +1,5 @@
-//! Stable contexts: for each partition, the writes that this node has seen, or that were replaced before it could.
+//! This node's copy of each partition's stable context: the writes that every replica has seen. A write also counts as
+//! seen if it was replaced before it reached a replica. For this node's disk, that means:
 //!
 //! - **S7** Take a key of which this node is a replica. For every acknowledged write of that key that the partition's
 //!   stable context covers, either the write is here, or what replaced it is here, or it is dead (deleted or expired).
@@ -9,9 +10,12 @@
 //! it, and drops it. The idea is known as causal stability (Wuu and Bernstein, PODC 1984; Gonçalves et al., "DottedDB",
 //! SRDS 2017). The replicas agree on the contexts in `antientropy/src/stability.rs`.
 //!
-//! A context may be all that is left of a delete, so it only grows while this node is a replica of the partition. But
-//! a node that lacks rows would take their writes for replaced. While it may lack rows, its context is therefore
-//! *suspended*: it is not in force, but only *expected* to hold once the partition has been copied or refilled.
+//! A context may be all that is left of a delete, so it only grows while this node is a replica of the partition.
+//!
+//! S7 does not hold while this node may lack rows, because it has lost some or is still copying the partition. A
+//! missing row would look deleted, and the merge would drop the very copy that brings it back. So the context is
+//! *suspended* for that time: it is not in force, but only *expected* to hold once the partition has been copied or
+//! refilled.
 //!
 //! This file has the state in memory. [`operations`] has the calls by which the node reads, extends and stores it.
 //!
@@ -92,8 +96,11 @@ pub(in crate::store) struct StableContexts {
     has_foreign_merge: Box<[AtomicBool]>,
     /// How often any context was suspended or forgotten.
     resets: AtomicU64,
-    /// Empty if every node is a replica of everything. The lock is also held while contexts are queued for writing, so
-    /// that the disk gets them in the same order as the memory.
+    /// The N of each bucket. While it is empty, no N is known, and this node counts as a replica of every bucket in the
+    /// partitions in which it has a slot.
+    ///
+    /// The lock has a second use: it is held while contexts are queued for writing, so that they change on disk in the
+    /// same order as in memory.
     replication: Mutex<ReplicationFactors>,
     /// The smallest N of any bucket. It lets [`owns`](Self::owns) avoid the lock in the usual case.
     smallest_n: AtomicU8,

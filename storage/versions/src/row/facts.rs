@@ -26,9 +26,11 @@ pub struct Facts<'a> {
     pub stable: &'a StableContext,
     /// The stable context that will hold once the node has copied the key's partition, if it is copying that.
     pub expected: Option<&'a StableContext>,
-    /// Whether rows may have the formats of cluster version 8, which include receipts.
+    /// Whether the cluster has reached version 8 (`EXACT_WRITES`). From then on a write leaves a receipt in its row, by
+    /// which a retry is recognised.
     pub has_exact_writes: bool,
-    /// Whether receipts may store [`knows_after`](crate::Receipt::knows_after), as from cluster version 11 on.
+    /// Whether the cluster has reached version 11. From then on a fallback stores `knows_after` in its receipts, which
+    /// shows that it may have forgotten an earlier attempt of the request.
     pub has_fallback_receipts: bool,
     /// Whether the node has every write of the key that it once acknowledged.
     pub is_trusted: bool,
@@ -44,15 +46,21 @@ pub trait Node {
     /// The time from which the TTL of a write at `now_us` counts. It is later while the members disagree on the time.
     fn ttl_begins_us(&self, now_us: u64) -> u64;
 
-    /// A time that no member's clock has passed, if this node's shows `now_us`.
+    /// The time on the fastest clock of any member, and at least `now_us`, which is this node's time. An intent is
+    /// dated with it, so that it does not look overdue to a node whose clock is ahead.
     fn fastest_us(&self, now_us: u64) -> u64;
 
     /// Whether the node keeps a hint in the key's partition, which means that a replica is missing writes.
     fn keeps_hints(&self) -> bool;
 
-    /// The time before which receipts of requests with an `Idempotency-Key` may have been reaped with an earlier row of
-    /// the key. A retry that began before then may have been applied without leaving a trace. The caller knows that no
-    /// row with a receipt from `reapable_us` or later was reaped.
+    /// The time before which the key may have lost receipts of requests with an `Idempotency-Key`.
+    ///
+    /// Receipts are stored in the row, so they go when a deleted row is reaped, or when the bucket is converted. A
+    /// request that began before the returned time may therefore have been applied although the key has no receipt for
+    /// it.
+    ///
+    /// `reapable_us` is the caller's own bound: receipts from then on are too recent to have been reaped. The store may
+    /// know that the reaped ones were older still.
     fn removed_until_us(&self, reapable_us: u64) -> u64;
 
     /// Whether the key is known to have had this request in an earlier generation, before its bucket changed its mode.

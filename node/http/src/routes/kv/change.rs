@@ -103,7 +103,8 @@ fn derived_key(call: &Call<'_>) -> Option<String> {
         return None;
     }
 
-    // `rare` has the request's headers, or is empty if the request has no rarely used header such as this one.
+    // `rare` is where rarely used headers are looked up. It is the request's header map if the request has any of them,
+    // and otherwise an empty map, in which a lookup is cheaper.
     let idempotency_key = call.rare.get_all("idempotency-key").iter().find(|value| !value.is_empty())?;
 
     // Thirty hex digits hold 120 of the hash's 128 bits.
@@ -199,6 +200,8 @@ pub(crate) async fn patch(call: Call<'_>) -> HandlerResult {
     if body.is_none() {
         check_renewal(&asked, &Preconditions::read(&parts.headers)?)?;
     }
+    // Check that the access token was not revoked during the upload. A renewal uploads nothing, and skips this check
+    // except in a bucket of documents.
     if body.is_some() || asked.bucket.holds_documents() {
         asked.client.confirm(state)?;
     }
@@ -353,6 +356,8 @@ async fn note_retry(
     }
 
     let refused = |_| Problem::parameter("repeats", context, "a context from a response for this key");
+    // Authenticate and decode the client's `Rondo-Context` string. The second result, which describes the fields that
+    // the client has seen of a document, is not needed here.
     let (seen, _) = asked.tokens.open_with_seen_fields(&asked.key, context).map_err(refused)?;
 
     if asked.bucket.holds_documents() {

@@ -42,9 +42,12 @@ pub(crate) fn narrow_context(register: &mut Object, now_us: u64) {
         return;
     };
 
-    // An ordinary context also covers all lower counters. Here they are left out, because other versions may get them
-    // after a restore. The version's name, by which clients know it, differs from its dot if a later leader has had to
-    // write it again.
+    // An ordinary context also covers all lower counters, but this one does not. A restore can take the register back
+    // to a lower counter, and later writes then use the same counters again, for versions that this client has never
+    // seen.
+    //
+    // Clients know a version by its *name*, the dot of the write that created it. Its `dot` is different if a later
+    // leader has had to write it again, so the context has both.
     let dots = [version.name(), version.dot];
     let no_value = if version.is_live(now_us) { None } else { Some(NO_VALUE) };
     register.context = dots.into_iter().chain(no_value).collect();
@@ -72,8 +75,9 @@ pub(super) async fn write(
 /// The operation that the key's leader runs for a write.
 pub(crate) fn operation(change: Box<Change>, kind: WriteKind) -> Operation {
     match kind {
-        // An increment with an edit needs no `Add`, because the edit does the adding. Unless it has bounds, it is sent
-        // as an ordinary write, which is the form that earlier releases know.
+        // `change.edit` is set if the write changes the JSON in the register, as an increment of a field does. An
+        // increment is sent as `Add` if it has no such edit to do the adding, or if it has a `min` or `max` to check.
+        // Otherwise it is an ordinary write, which is the form that earlier releases know.
         WriteKind::Add(amount, bounds) if change.edit.is_none() || bounds != Bounds::NONE => {
             Operation::Add(amount, bounds, change)
         }
@@ -104,9 +108,11 @@ async fn carry_out(
     operation: Operation,
     timing: &mut RequestTiming,
 ) -> Result<RegisterAnswer, Failure> {
-    // `reached` is a version counter that the key had before this request began, or 0 if none is known. Whatever an
-    // attempt of the request has written has a higher counter. For a retry with `repeats`, it comes from the client's
-    // context.
+    // `reached` is a version counter that the key had before the request's first attempt, or 0 if none is known. It
+    // helps the leader to recognise a retry: an earlier attempt can only have written a higher counter.
+    //
+    // `repeats` is set if the client retries an increment. It holds the context that the client had before its first
+    // attempt, so the counter comes from there.
     let reached = match &asked.document.repeats {
         Some(seen) => seen.highest(ActorId::REGISTER),
         None if operation.writes() => state.service().counter_reached(&asked.key),
