@@ -177,7 +177,7 @@ impl World {
         let healed = Instant::now();
         let equal = ticks(HEALS_WITHIN, Duration::from_millis(200)).any(|_| self.has_healed());
         println!("equal: {equal}, {:?} after the last request", healed.elapsed());
-        let (kept, held) = (self.change_feed(), self.held());
+        let (kept, held) = (self.kept(), self.held());
         let (mut history, at) = (self.stage.history(), self.stage.now());
         answers::in_the_end(&mut history, at);
         hints::in_the_end(&mut history, &kept, at);
@@ -201,7 +201,7 @@ impl World {
 
     fn has_healed(&self) -> bool {
         let is_equal = |(_, held): &(Key, Vec<(usize, Stored)>)| held.windows(2).all(|two| two[0].1 == two[1].1);
-        self.change_feed().is_empty() && self.held().iter().all(is_equal)
+        self.kept().is_empty() && self.held().iter().all(is_equal)
     }
 
     /// Returns the hints: which node keeps how many for which target.
