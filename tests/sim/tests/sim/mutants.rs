@@ -203,7 +203,7 @@ searched! {
     repeats_without_reading: "repeats without reading", racing 0, contract::NAME;
     keeps_no_order_in_a_batch_of_registers: "keeps no order in a batch", register_batches 0, contract::NAME;
     writes_for_the_former_n: "writes for the former N", first_writes 151, read_your_writes::NAME;
-    reads_for_the_former_n: "reads for the former N", first_writes_on_slow_links 0, read_your_writes::NAME;
+    reads_for_the_former_n: "reads for the former N", first_writes_on_slow_links 83, read_your_writes::NAME;
     shows_every_overwrite: "shows every overwrite", hot_key 0, overwrites::NAME;
     overwrites_without_a_majority: "overwrites without a majority", hot_key 0, overwrites::HIDDEN;
     believes_entries: "believes the entries of an index", queried_edits 2, queries::NAME;

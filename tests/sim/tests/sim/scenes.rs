@@ -80,9 +80,15 @@ pub(crate) fn first_writes(seed: u64) -> Setup {
     }
 }
 
-/// The same on slow links, so that nodes learn of the new N at different times.
+/// The same on slow links, so that nodes learn of the new N at different times. Each bucket goes from N=3 to N=1.
 pub(crate) fn first_writes_on_slow_links(seed: u64) -> Setup {
-    let mut setup = first_writes(seed);
+    let bucket = |index: usize| {
+        let mut bucket = BucketPlan::new(format!("b{index}").leak(), 3, 2);
+        bucket.resizes = vec![(ms(0), 1)];
+        bucket
+    };
+
+    let mut setup = Setup { buckets: (0..12).map(bucket).collect(), ..first_writes(seed) };
     setup.plan.rates = Rates { slow: 700, slow_max: ms(80), ..Rates::default() };
     setup
 }

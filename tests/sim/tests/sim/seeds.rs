@@ -91,6 +91,14 @@ fn the_first_writes_of_a_bucket_succeed_while_it_gets_another_n() {
     run_these([first(scenes::first_writes, 20)]).check(&["writes of other generations refused"]);
 }
 
+/// About one seed in a hundred has a read that would miss a write without the wait. The mutant "reads for the former N"
+/// searches for such a seed, from 83 on.
+#[test]
+fn a_read_waits_for_the_new_n_of_a_fenced_bucket() {
+    let seeds = vec![scenes::first_writes_on_slow_links(83), scenes::first_writes_on_slow_links(84)];
+    run_these([seeds]).check(&["reads held back by a fence"]);
+}
+
 #[test]
 fn older_copies_of_disks_hide_nothing() {
     run_these([first(kinds::disks, 3), first(dense::old_disks, 10)]).check(&[
