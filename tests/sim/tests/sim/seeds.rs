@@ -95,7 +95,7 @@ fn the_first_writes_of_a_bucket_succeed_while_it_gets_another_n() {
 /// searches for such a seed, from 83 on.
 #[test]
 fn a_read_waits_for_the_new_n_of_a_fenced_bucket() {
-    let seeds = vec![scenes::first_writes_on_slow_links(83), scenes::first_writes_on_slow_links(84)];
+    let seeds = (70..90).map(scenes::first_writes_on_slow_links).collect();
     run_these([seeds]).check(&["reads held back by a fence"]);
 }
 
