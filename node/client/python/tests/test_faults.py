@@ -91,9 +91,9 @@ def test_a_retry_whose_receipt_is_forgotten_is_in_doubt(cluster, connect, db, na
     def forward_and_crowd_out(request, body):
         assert cluster.send("POST", request.path, body, "n2", **request.headers).status == 200
         line = f'{{"op":"add","bucket":"counters","key":"{name}","add":1}}\n'
-        # The writes of one key run one after the other. On a busy machine, a single batch would time out.
-        for batch in range(10):
-            cluster.send("POST", "/v1/batch", line.encode() * 206, Idempotency_Key=f"crowd-{batch}")
+        # The writes of one key run one after the other. On a busy machine, the last lines of a long batch time out.
+        for batch in range(103):
+            cluster.send("POST", "/v1/batch", line.encode() * 20, Idempotency_Key=f"crowd-{batch}")
 
     def repeat(request, body):
         marks = {name: request.headers[name] for name in ("Idempotency-Key", "Idempotency-Age")}
