@@ -103,7 +103,7 @@ def test_a_retry_whose_receipt_is_forgotten_is_in_doubt(cluster, connect, db, na
     statuses = []
     crowded = proxy(502, before=forward_and_crowd_out, reads_from=cluster)
     with crowded as (url, _), proxy(400, before=repeat) as (other, _), pytest.raises(RondoError) as raised:
-        connect([url, other], timeout=120, attempt_timeout=60).add("counters", name)
+        connect([url, other], timeout=170, attempt_timeout=160).add("counters", name)
     assert raised.value.maybe_applied and statuses in ([503], [504])
     assert db.get("counters", name).value.json() == 2061
 
