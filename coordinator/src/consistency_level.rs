@@ -132,6 +132,13 @@ impl ConsistencyLevel {
         self
     }
 
+    /// Translates a level that was meant for N = `meant_for` to N = `actual`. If they differ, a fixed number becomes
+    /// a word that suits [any N](Self::for_any_n).
+    #[must_use]
+    pub fn translate(self, meant_for: ReplicationFactor, actual: ReplicationFactor) -> Self {
+        if meant_for == actual { self } else { self.for_any_n(meant_for) }
+    }
+
     /// Returns the number of replicas, or `None` if it depends on sites.
     pub fn count(self, n: ReplicationFactor) -> Option<u8> {
         match self {

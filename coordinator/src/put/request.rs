@@ -40,10 +40,7 @@ pub struct WriteRequest {
 impl WriteRequest {
     /// Adapts the request to the N that its bucket has now. An empty bucket can get another N at any time.
     pub fn follow_n(&mut self, n: FirstN) {
-        if n.n() != self.n.n() {
-            // A fixed number was meant for the old N, so it becomes `quorum` or `all`, which adapt to the new one.
-            self.w = self.w.for_any_n(self.n.n());
-        }
+        self.w = self.w.translate(self.n.n(), n.n());
         self.n = n;
     }
 }

@@ -140,7 +140,7 @@ impl Defaults {
     /// A numeric level is meant for the default N. For any other N, it is replaced by the named level that means the
     /// same, such as `quorum`. A level that this N cannot satisfy becomes `all`.
     fn level_for(&self, n: ReplicationFactor, level: ConsistencyLevel) -> ConsistencyLevel {
-        let level = if n == self.bucket.n { level } else { level.for_any_n(self.bucket.n) };
+        let level = level.translate(self.bucket.n, n);
         level.check(n, LevelUse::Write).unwrap_or(ConsistencyLevel::All)
     }
 

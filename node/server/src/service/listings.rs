@@ -23,11 +23,8 @@ impl Service {
         // to be lifted, and use the N that the bucket has afterwards. `request.n` is the N with which the bucket began,
         // and `.n()` is its number.
         if !self.driver.may_read_with(&request.bucket, request.n) {
-            let n = self.driver.n_after_fence(&request.bucket, request.n, request.deadline).await?;
-            if n.n() != request.n.n() {
-                // A numeric R was meant for the old N, so it becomes a level such as `quorum`, which suits any N.
-                request.r = request.r.for_any_n(request.n.n());
-            }
+            let n = self.driver.n_after_fence(&request.bucket, request.n, request.quorum, request.deadline).await?;
+            request.r = request.r.translate(request.n.n(), n.n());
             request.n = n;
         }
 

@@ -135,11 +135,8 @@ impl Service {
 
 /// Waits until the bucket has no fence, and adapts the request to the N that the bucket has then.
 async fn wait_for_fence(driver: &Driver, mut request: ReadRequest) -> Result<ReadRequest, Failure> {
-    let n = driver.n_after_fence(request.key.bucket(), request.n, request.deadline).await?;
-    if n.n() != request.n.n() {
-        // A numeric R was meant for the old N, so it becomes a level such as `quorum`, which suits any N.
-        request.r = request.r.for_any_n(request.n.n());
-    }
+    let n = driver.n_after_fence(request.key.bucket(), request.n, request.quorum, request.deadline).await?;
+    request.r = request.r.translate(request.n.n(), n.n());
     request.n = n;
 
     Ok(request)

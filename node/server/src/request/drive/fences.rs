@@ -8,11 +8,14 @@
 //! 3. Ann GETs the key at n2. With N=3, it could ask just the two former replicas, and respond with a 404.
 //!
 //! So a node with a fence cannot know which replicas to ask. It waits until the fence is lifted, and uses the N that is
-//! in force then.
+//! in force then. That includes a read with R=1, which must see a write with W=`all`.
+//!
+//! A fence normally lasts for a few round trips. But a node that is cut off from the others keeps it until it
+//! reconnects. A strict read fails there. A sloppy read prefers an old value to an error, so it goes ahead.
 
 use std::time::Duration;
 
-use rondo_coordinator::{Failure, Now, Outcome};
+use rondo_coordinator::{Failure, Now, Outcome, QuorumKind};
 use rondo_ring::FirstN;
 use rondo_simulation::{mutant, reached};
 
@@ -32,14 +35,26 @@ impl Driver {
         self.buckets.first_n_unless_fenced(bucket) == Some(planned)
     }
 
-    /// Waits until the bucket has no fence, and returns its N. Fails at the deadline, and if the bucket has got another
-    /// mode, because the read was prepared for the former one.
-    pub(crate) async fn n_after_fence(&self, bucket: &str, planned: FirstN, deadline: Now) -> Result<FirstN, Failure> {
+    /// Waits until the bucket has no fence, and returns its N.
+    ///
+    /// A strict read fails if the fence is still there at the deadline. A sloppy read waits for a third of its time,
+    /// and then uses the N that this node knows. Either fails if the bucket has got another mode, because the read was
+    /// prepared for the former one.
+    pub(crate) async fn n_after_fence(
+        &self,
+        bucket: &str,
+        planned: FirstN,
+        quorum: QuorumKind,
+        deadline: Now,
+    ) -> Result<FirstN, Failure> {
         reached("reads held back by a fence");
 
         // The error says that no replica was available, and that the request had no effect.
         let unavailable = without_replicas(planned.n(), Outcome::NotApplied);
         let generation = self.buckets.get(bucket).state.generation;
+
+        let start = self.clock.now();
+        let sloppy_wait_end = start + deadline.saturating_sub(start) / 3;
 
         while self.clock.now() < deadline {
             // One version of the properties has to tell both that the fence is gone and what has changed with it.
@@ -48,6 +63,9 @@ impl Driver {
                 return Err(unavailable);
             }
             if properties.state.fence.is_none() {
+                return Ok(properties.first_n());
+            }
+            if quorum == QuorumKind::Sloppy && self.clock.now() >= sloppy_wait_end {
                 return Ok(properties.first_n());
             }
 

@@ -45,6 +45,11 @@ impl Replicas for NoReplicas {
 
 /// The driver of the only node of a cluster.
 fn single_node() -> (Arc<Driver>, Arc<View>) {
+    single_node_with(Bucket::default())
+}
+
+/// The same, where every bucket has these properties.
+fn single_node_with(properties: Bucket) -> (Arc<Driver>, Arc<View>) {
     let (one, this) = (ReplicationFactor::new(1).unwrap(), NodeId(1));
     let partitions = PartitionCount::new(8).unwrap();
     let store = Store::over(Arc::new(MemoryEngine::new()), Arc::new(SystemClock), ActorId(1), partitions);
@@ -67,7 +72,7 @@ fn single_node() -> (Arc<Driver>, Arc<View>) {
         hedges: HedgeBudget::default(),
         hedged_total: Arc::default(),
         commits: Arc::default(),
-        buckets: Arc::new(Buckets::new(Bucket { n: one, ..Bucket::default() })),
+        buckets: Arc::new(Buckets::new(Bucket { n: one, ..properties })),
         elections: Arc::default(),
         evaluators: Arc::default(),
         transactions: Arc::default(),
@@ -149,4 +154,22 @@ async fn a_forwarded_write_needs_memory_for_large_siblings() {
     drop(of_another_write);
     assert!(matches!(forward(&driver, &view, &large).await, ReplicaReply::Forwarded(Ok(_))));
     assert_eq!(driver.forwarded_writes.reserved(), 0);
+}
+
+/// A node that is cut off from the others never learns that the fence was lifted.
+#[tokio::test(start_paused = true)]
+async fn a_lasting_fence_fails_a_strict_read_and_only_delays_a_sloppy_one() {
+    let mut fenced = Bucket::default();
+    fenced.state.fence = Some(7);
+    let (driver, _) = single_node_with(fenced);
+    let n = driver.buckets.first_n("fruit");
+    let timeout = Duration::from_secs(3);
+
+    let start = driver.clock.now();
+    let sloppy = driver.n_after_fence("fruit", n, QuorumKind::Sloppy, start + timeout).await;
+    assert_eq!(sloppy, Ok(n));
+    assert!((timeout / 3..timeout / 2).contains(&(driver.clock.now() - start)));
+
+    let strict = driver.n_after_fence("fruit", n, QuorumKind::Strict, driver.clock.now() + timeout).await;
+    assert!(strict.is_err(), "{strict:?}");
 }
